@@ -10,6 +10,7 @@ use divan::counter::ItemsCount;
 use quorate_node::slot_ring::SlotTable;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::slot::slot_of;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Expiry, Set};
 use quorate_state::map::TtlMap;
 
@@ -48,7 +49,7 @@ fn packed(first: u64, count: u64) -> CommandBatch {
     for number in first..first + count {
         packer.push(&set(number * STEP));
     }
-    packer.finish(1, 1)
+    packer.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))
 }
 
 fn filled() -> TtlMap {
@@ -101,7 +102,7 @@ mod codec {
             for command in commands.iter() {
                 packer.push(command);
             }
-            packer.finish(1, 1)
+            packer.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))
         });
     }
 

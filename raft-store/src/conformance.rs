@@ -13,6 +13,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId as _;
 use openraft::{StorageError, StorageHelper};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{BatchBuilder, Command, Condition, Incr};
 use quorate_state::map::Lookup;
@@ -66,7 +67,10 @@ fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<RaftEntry> {
     let entry = |index| {
         let mut packer = BatchBuilder::new();
         packer.push(&add_one);
-        RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
+        RaftEntry {
+            log_id: log_id(index),
+            payload: Payload::Normal(packer.finish(GroupTime::from_ms(index), UnixTime::from_ms(index))),
+        }
     };
     indexes.map(entry).collect()
 }

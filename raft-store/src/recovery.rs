@@ -16,6 +16,7 @@ use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 use openraft::vote::RaftLeaderId as _;
 use quorate_primitives::limits::REPLAY_BATCH_BYTES;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{EntryId, LogBounds, SharedLog};
@@ -135,7 +136,7 @@ pub struct ReplicaEnd {
     pub last: EntryId,
     /// When a leader proposed the last commands in the log, in ms since the Unix epoch, if the tail of the
     /// log contains any.
-    pub written_ms: Option<u64>,
+    pub written_ms: Option<UnixTime>,
 }
 
 /// Returns the last entry of a closed replica, or `None` if it is empty.
@@ -156,7 +157,7 @@ pub async fn replica_end(
     let first = last.index.saturating_sub(TAIL_SCAN_ENTRIES);
     let entries = log.fetch(group, first, last.index + 1, u64::MAX).await?;
     let written = entries.into_iter().rev().filter_map(|entry| match from_stored(entry).ok()?.payload {
-        Payload::Normal(packed) => Some(packed.wall_ms()).filter(|wall_ms| *wall_ms > 0),
+        Payload::Normal(packed) => Some(packed.wall_ms()).filter(|wall_ms| *wall_ms > UnixTime::ZERO),
         _ => None,
     });
     Ok(Some(ReplicaEnd { last, written_ms: written.take(1).next() }))

@@ -208,6 +208,7 @@ impl FromStr for KeyAddress {
 #[cfg(test)]
 mod tests {
     use openraft::vote::RaftLeaderId as _;
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::{AssignSlots, Condition, Delete, Finish, Prepare, SkipVersions, TxnId};
     use quorate_state::map::SlotSet;
 
@@ -226,12 +227,15 @@ mod tests {
         for command in commands {
             packer.push(command);
         }
-        let mut entry = RaftEntry { log_id, payload: Payload::Normal(packer.finish(10, 20)) };
+        let mut entry = RaftEntry {
+            log_id,
+            payload: Payload::Normal(packer.finish(GroupTime::from_ms(10), UnixTime::from_ms(20))),
+        };
         for _ in 0..2 {
             address.parse::<CommandAddress>().unwrap().skip_in(&mut entry).unwrap();
         }
         let Payload::Normal(packed) = entry.payload else { panic!("{entry:?}") };
-        assert_eq!((packed.time_ms(), packed.wall_ms()), (10, 20));
+        assert_eq!((packed.time_ms(), packed.wall_ms()), (GroupTime::from_ms(10), UnixTime::from_ms(20)));
         packed.commands().map(Result::unwrap).collect()
     }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, CommandBatch, Expiry};
 use quorate_state::map::TtlMap;
 use quorate_state::snapshot;
@@ -149,9 +150,9 @@ impl ExpiryArguments {
 
                 let now_ms = driver.now_ms();
                 let first = replica.map().read().next_expiry_time();
-                pending_max = pending_max.max(pending(now_ms, first, self.expire));
+                pending_max = pending_max.max(pending(now_ms, first.map(GroupTime::as_ms), self.expire));
 
-                let empty = first.is_none_or(|first| first >= LATER_MS);
+                let empty = first.is_none_or(|first| first >= GroupTime::from_ms(LATER_MS));
                 let over = match phase {
                     "before" => now_ms >= FIRST_DUE_MS,
                     "burst" => now_ms >= FIRST_DUE_MS + BURST_MS,

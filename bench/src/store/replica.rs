@@ -12,6 +12,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::vote::RaftLeaderId;
 use quorate_primitives::GroupId;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
 use quorate_state::command::{AssignSlots, BatchBuilder, Command, CommandBatch};
 use quorate_state::map::SlotSet;
@@ -74,7 +75,7 @@ impl Replica {
     pub(crate) async fn own_all(&mut self) -> anyhow::Result<()> {
         let mut packer = BatchBuilder::new();
         packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }));
-        self.apply(packer.finish(0, 0)).await.map(drop)
+        self.apply(packer.finish(GroupTime::ZERO, UnixTime::ZERO)).await.map(drop)
     }
 
     /// Applies an entry without logging it, and returns the duration.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::TtlMap;
 
@@ -65,7 +66,7 @@ pub(crate) fn packed(
         for command in commands.by_ref().take(batch as usize) {
             packer.push(&command);
         }
-        Some(packer.finish(time_ms, time_ms))
+        Some(packer.finish(GroupTime::from_ms(time_ms), UnixTime::from_ms(time_ms)))
     })
 }
 
@@ -132,7 +133,7 @@ mod tests {
         assert_eq!(entries.iter().map(CommandBatch::len).collect::<Vec<_>>(), [64, 64, 2]);
         let mut map = TtlMap::owning_all();
         apply(&mut map, entries.into_iter()).unwrap();
-        assert_eq!((map.stats().keys, map.time_ms()), (130, 5));
+        assert_eq!((map.stats().keys, map.time_ms()), (130, GroupTime::from_ms(5)));
         apply(&mut map, packed((0..130).map(delete), 64, 5)).unwrap();
         assert_eq!(map.stats().keys, 0);
     }

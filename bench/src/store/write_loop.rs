@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use quorate_primitives::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, CommandBatch};
 
 use super::latency::{histogram, record};
@@ -87,7 +88,7 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
             packer.push(&(self.command)(k));
         }
         let now_ms = self.now_ms();
-        let entry = packer.finish(now_ms, now_ms);
+        let entry = packer.finish(GroupTime::from_ms(now_ms), UnixTime::from_ms(now_ms));
         let apply = replica.commit(entry.clone()).await?;
         let done = Instant::now();
         record(&mut samples.applies, apply);
@@ -102,7 +103,7 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
     fn tick_is_due(&self, replica: &Replica) -> bool {
         let expiry_time = replica.map().read().next_expiry_time();
         let late = self.last_entry.elapsed() >= TICK_INTERVAL;
-        expiry_time.is_some_and(|expiry_time| late || expiry_time <= self.now_ms())
+        expiry_time.is_some_and(|expiry_time| late || expiry_time <= GroupTime::from_ms(self.now_ms()))
     }
 
     /// Drives for some time.

@@ -11,6 +11,7 @@ use quorate_commands::protocol::Value;
 use quorate_node::request_types::Few;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::FLOAT_TEXT_BYTES_MAX;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, Replies};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
@@ -41,7 +42,7 @@ impl Server {
             namespace: 0,
             databases: 1,
             value_bytes_max: VALUE_BYTES_MAX,
-            wall_ms: WALL_MS,
+            wall_ms: UnixTime::from_ms(WALL_MS),
             seed: 7,
             caller: 0,
         };
@@ -54,7 +55,7 @@ impl Server {
     /// If its writes cannot be applied, or leave a value that exceeds the size limit.
     pub fn call(&mut self, frame: &[Bytes]) -> Value {
         self.time_ms += STEP_MS;
-        self.context.wall_ms += STEP_MS;
+        self.context.wall_ms = self.context.wall_ms.plus_ms(STEP_MS);
         let Some(command) = quorate_commands::planners::find(&frame[0]) else {
             return Value::err("unknown command");
         };
@@ -165,7 +166,7 @@ impl Server {
         for command in commands.iter() {
             packer.push(command);
         }
-        let replies = self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms));
+        let replies = self.map.apply(&packer.finish(GroupTime::from_ms(self.time_ms), self.context.wall_ms));
         replies.unwrap_or_else(|error| panic!("{commands:?} cannot be applied: {error}"))
     }
 }

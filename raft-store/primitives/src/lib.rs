@@ -7,6 +7,7 @@
 //!   the work inline.
 //! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
 //! - [`outcome::Outcome`] states whether a failed write may have been applied.
+//! - [`time`] has a type for each of the four clocks.
 //! - [`redact`] masks the credentials in a URL. Use it before a URL is printed or logged.
 //! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!
@@ -33,6 +34,7 @@ pub mod redact;
 pub mod simulation;
 pub mod slot;
 pub mod task;
+pub mod time;
 
 /// The id of a Raft group. Group 0 is the meta group.
 pub type GroupId = u32;

@@ -9,6 +9,8 @@
 //! - A *staged* value or key has been sent to a group in advance, and is not visible yet.
 //! - An *incarnation* of a node is one run of its process.
 
+use crate::time::GroupTime;
+
 /// Longest key, in bytes, without its namespace.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 /// Longest value that the HTTP and Redis interfaces accept unless configured otherwise, in bytes.
@@ -292,4 +294,4 @@ pub const DRY_RUN_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The latest possible expiry time, in group time (ms): some 8,900 years. The expiry index has 48 bits for
 /// it.
-pub const EXPIRY_TIME_MS_MAX: u64 = (1 << 48) - 1;
+pub const EXPIRY_TIME_MS_MAX: GroupTime = GroupTime::from_ms((1 << 48) - 1);

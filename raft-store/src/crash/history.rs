@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_primitives::power_loss::TestRng;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{
     AssignSlots, BatchBuilder, Command, Condition, Content, Delete, Expiry, Incr, Set,
@@ -77,7 +78,12 @@ impl History {
         // Node 9 leads no committed entry. The huge timestamp would expire all keys with a TTL if the entry
         // were applied.
         let log_id = LogId { leader_id: LeaderId::new(term, 9), index };
-        RaftEntry { log_id, payload: Payload::Normal(packer.finish(u64::MAX >> 1, index)) }
+        RaftEntry {
+            log_id,
+            payload: Payload::Normal(
+                packer.finish(GroupTime::from_ms(u64::MAX >> 1), UnixTime::from_ms(index)),
+            ),
+        }
     }
 
     /// Returns another replica's snapshot as of entry `index`.
@@ -145,7 +151,7 @@ struct Summary {
 
 fn summarize(map: &TtlMap) -> Summary {
     let keys = (0..2 * KEYS).map(|number| map.get(&key(number))).collect();
-    Summary { time_ms: map.time_ms(), version: map.version(), keys }
+    Summary { time_ms: map.time_ms().as_ms(), version: map.version(), keys }
 }
 
 fn states(group: GroupId, entries: &[RaftEntry]) -> Vec<State> {
@@ -189,7 +195,7 @@ fn payload(index: u64, rng: &mut TestRng) -> Payload {
         }
     };
     // Not every entry moves time, and some let keys expire.
-    Payload::Normal(packer.finish(index / 2 * 1000, index))
+    Payload::Normal(packer.finish(GroupTime::from_ms(index / 2 * 1000), UnixTime::from_ms(index)))
 }
 
 /// Returns a random command. Half are counter increments, which reveal an entry that is applied twice or

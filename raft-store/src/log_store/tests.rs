@@ -11,6 +11,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
 use quorate_wal::WalOptions;
 use tempfile::TempDir;
@@ -140,7 +141,10 @@ async fn entries_votes_and_purges_are_there_after_a_restart() {
 fn command(index: u64, command: &Command) -> RaftEntry {
     let mut packer = BatchBuilder::new();
     packer.push(command);
-    RaftEntry { log_id: id(1, index), payload: Payload::Normal(packer.finish(5, 6)) }
+    RaftEntry {
+        log_id: id(1, index),
+        payload: Payload::Normal(packer.finish(GroupTime::from_ms(5), UnixTime::from_ms(6))),
+    }
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{
     Append, BatchBuilder, Command, CommandBatch, Condition, Content, Copy, Delete, Expiry, Flush, Persist,
     Rename, Set, SetRange, Touch, Txn,
@@ -88,7 +89,7 @@ fn entry(rng: &mut SplitMix, time_ms: u64, sets: u64) -> CommandBatch {
     for _ in 0..40 {
         packer.push(&command(rng, sets));
     }
-    packer.finish(time_ms, 0)
+    packer.finish(GroupTime::from_ms(time_ms), UnixTime::ZERO)
 }
 
 fn restored(map: &TtlMap) -> TtlMap {
@@ -137,7 +138,7 @@ fn reads_return_what_was_written() {
         let expiry = Expiry::Never;
         let mut packer = BatchBuilder::new();
         packer.push(&Command::Set(Set { key, value, content, expiry, condition: Condition::None }));
-        map.apply(&packer.finish(1, 1)).unwrap();
+        map.apply(&packer.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))).unwrap();
     }
     for map in [&restored(&map), &map] {
         for (key, value) in &written {

@@ -10,6 +10,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::codec::{put_bytes, put_value};
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
+use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_state::command::{
     Append, Branch, Command, Fence, IdempotencyRecord, Idempotent, IdempotentRequest, Rejection, Reply, Txn,
 };
@@ -26,7 +27,7 @@ pub struct IdempotencyKey {
     pub name: Vec<u8>,
     /// The cluster time (the meta group's replicated clock) at which the request stops being valid, in ms,
     /// if the client has stated one.
-    pub valid_until_ms: Option<u64>,
+    pub valid_until_ms: Option<ClusterTime>,
     /// The arguments as the client sent them. They are set if a retry of the same arguments may be
     /// converted to a different command, with a new seed, timestamp or TTL. The arguments then identify the
     /// request instead of the command.
@@ -54,7 +55,7 @@ pub struct Unwrapped {
     pub reply: Reply,
     /// If the reply is stored in an idempotency record: the group that executed the command, and the time
     /// on that group's replicated clock (ms) at which it did.
-    pub stored_at: Option<(GroupId, u64)>,
+    pub stored_at: Option<(GroupId, GroupTime)>,
 }
 
 impl IdempotencyKey {

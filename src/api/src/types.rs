@@ -5,6 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::Content;
 use serde::{Deserialize, Serialize};
@@ -121,7 +122,8 @@ impl BackupState {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConsistencyView {
     /// When the last check of all groups ended, as Unix time in ms.
-    pub checked_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub checked_ms: Option<UnixTime>,
     /// The groups in which the last attempt did not compare every replica.
     pub incomplete: Vec<GroupId>,
     /// The differences that no later check has found to be repaired.
@@ -163,7 +165,8 @@ impl fmt::Display for Mismatch {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Event {
     /// When the event was observed, as Unix time in ms.
-    pub at_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub at_ms: UnixTime,
     /// The node that observed it.
     pub node: NodeId,
     /// `election`, `node`, `membership`, `health`, `operation`, `repair` or `settings`.
@@ -341,7 +344,8 @@ pub struct HistoryView {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeriodView {
     /// The end of the period, as Unix time in ms.
-    pub at_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub at_ms: UnixTime,
     /// Operations over HTTP, counting each key separately.
     pub http: u64,
     /// Operations over the Redis protocol, counting each key separately.
@@ -449,10 +453,12 @@ pub struct NodeView {
     pub disk_full: Option<String>,
     /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
     /// nodes.
-    pub clock_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub clock_ms: Option<UnixTime>,
     /// The earliest expiry in the chains of the node's TLS certificates, as Unix time in ms; `None` if it has
     /// none.
-    pub certificate_expires_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub certificate_expires_ms: Option<UnixTime>,
     /// Why the node has refused changed TLS files, or why peers would refuse its certificate.
     pub certificate_problems: Vec<String>,
     /// If two processes have run as this node at once, their peer addresses. The cluster then refuses both,
@@ -614,7 +620,8 @@ pub struct GroupView {
     /// The replication progress of each replica. Only the leader reports it.
     pub replicas: Vec<ReplicaView>,
     /// The group time (the replicated clock by which keys expire), in ms.
-    pub time_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub time_ms: Option<GroupTime>,
     /// The number of keys stored.
     pub keys: Option<u64>,
     /// The size of the stored keys and values, in bytes.
@@ -764,9 +771,11 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Error>,
     /// When the operation started, as Unix time in ms.
-    pub started_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub started_ms: UnixTime,
     /// When this record was last updated, as Unix time in ms.
-    pub updated_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub updated_ms: UnixTime,
 }
 
 /// The body of `PUT /v1/cluster/rebalance`. A request changes only the fields that it includes; the response
@@ -897,9 +906,11 @@ pub struct TokenView {
     /// keys, channels and namespaces), then one for each cluster-wide right, such as `admin`.
     pub allow: Vec<String>,
     /// When the token was created, as Unix time in ms.
-    pub created_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub created_ms: UnixTime,
     /// When the token expires, as Unix time in ms; `null` if it never expires.
-    pub expires_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub expires_ms: Option<UnixTime>,
     /// The token's rate limit in operations per second, per node; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations_per_second: Option<u64>,

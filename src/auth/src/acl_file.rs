@@ -1,5 +1,7 @@
 //! The format of Redis's ACL files: one line `user NAME RULE…` for each user.
 
+use quorate_primitives::time::UnixTime;
+
 use crate::password::Digest;
 use crate::rule_error::RuleError;
 use crate::selector::RuleContext;
@@ -27,7 +29,7 @@ pub fn parse(
     text: &[u8],
     users: &mut Vec<User>,
     random: fn() -> u64,
-    now_ms: u64,
+    now_ms: UnixTime,
     context: RuleContext<'_>,
 ) -> Result<(), AclFileError> {
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
+use quorate_primitives::time::UnixTime;
 
 use crate::limits::{
     ACL_LOG_ENTRIES_MAX, ACL_LOG_GROUPED_ENTRIES, ACL_LOG_GROUPED_WITHIN, ACL_LOG_TEXT_BYTES_MAX,
@@ -40,9 +41,9 @@ pub struct AclLogEntry {
     /// The last client, in the format of `CLIENT LIST`.
     pub client: Vec<u8>,
     /// The time of the first denial, in ms since 1970.
-    pub created_ms: u64,
+    pub created_ms: UnixTime,
     /// The time of the last denial, in ms since 1970.
-    pub updated_ms: u64,
+    pub updated_ms: UnixTime,
 }
 
 /// The log. It keeps a limited number of entries.
@@ -67,11 +68,11 @@ impl AclLog {
     }
 
     /// Records a denial.
-    pub fn record(&self, denial: Denial, client: &str, wall_ms: u64) {
+    pub fn record(&self, denial: Denial, client: &str, wall_ms: UnixTime) {
         let mut state = self.0.lock();
         let is_same = |entry: &AclLogEntry| {
             entry.denial == denial
-                && u128::from(wall_ms.abs_diff(entry.updated_ms)) <= ACL_LOG_GROUPED_WITHIN.as_millis()
+                && u128::from(wall_ms.ms_apart(entry.updated_ms)) <= ACL_LOG_GROUPED_WITHIN.as_millis()
         };
         let at = state.entries.iter().take(ACL_LOG_GROUPED_ENTRIES).position(is_same);
         let (id, count, created_ms) = match at.and_then(|at| state.entries.remove(at)) {

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use quorate_config::Secret;
+use quorate_primitives::time::{BootTime, GroupTime, UnixTime};
 use quorate_runtime::rate_limit::RateLimiter;
 use tokio::sync::watch;
 
@@ -42,10 +43,10 @@ const NEVER: u64 = u64::MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// Wall-clock time in ms since the Unix epoch, used for expiry.
-    pub wall_ms: u64,
+    pub wall_ms: UnixTime,
     /// Monotonic time in ms, used to rate-limit failed logins and to measure the time since the registry
     /// was last confirmed.
-    pub boot_ms: u64,
+    pub boot_ms: BootTime,
     /// Whether the registry is accepted however long ago it was last confirmed. This is set for requests
     /// that read the metrics. Otherwise a node that has lost its quorum could not report the loss, and the
     /// alert would stop firing.
@@ -54,7 +55,7 @@ pub struct Now {
 
 impl Now {
     /// Returns these times, for a decision that needs a current registry.
-    pub fn at(wall_ms: u64, boot_ms: u64) -> Self {
+    pub fn at(wall_ms: UnixTime, boot_ms: BootTime) -> Self {
         Self { wall_ms, boot_ms, accepts_stale_users: false }
     }
 }
@@ -113,9 +114,9 @@ pub struct Authenticator {
     registry: watch::Sender<UserRegistry>,
     /// The monotonic time of the request that a quorum last confirmed, in ms, or `NEVER`.
     confirmed_boot_ms: AtomicU64,
-    /// The cluster time (the meta group's replicated clock) minus the monotonic time, in ms. The initial
-    /// value makes the cluster time 0, so no user expires by it until the real offset is known.
-    cluster_offset_ms: AtomicI64,
+    /// The meta group's time minus the boot time, in ms. The initial value makes the meta group's time 0, so
+    /// no user expires by it until the real offset is known.
+    meta_offset_ms: AtomicI64,
     /// Locks out addresses that have too many failed logins.
     limiter: Mutex<Limiter>,
     /// Rate limiters (operations per second) of the users that have a limit, by id.
@@ -148,7 +149,7 @@ impl Authenticator {
             generation: AtomicU64::new(0),
             registry: watch::Sender::default(),
             confirmed_boot_ms: AtomicU64::new(NEVER),
-            cluster_offset_ms: AtomicI64::new(i64::MIN),
+            meta_offset_ms: AtomicI64::new(i64::MIN),
             limiter: Mutex::default(),
             rates: RateLimiter::default(),
             metrics: AuthMetrics::default(),
@@ -183,17 +184,17 @@ impl Authenticator {
 
     /// Records that a quorum confirmed the installed registry, in response to a request sent at
     /// `requested_boot_ms`.
-    pub fn confirm(&self, requested_boot_ms: u64) {
+    pub fn confirm(&self, requested_boot_ms: BootTime) {
         // The first confirmation can change the basis of `default`, so the same registry is installed
         // again.
-        if self.confirmed_boot_ms.swap(requested_boot_ms, Relaxed) == NEVER {
+        if self.confirmed_boot_ms.swap(requested_boot_ms.as_ms(), Relaxed) == NEVER {
             self.registry.send_modify(|registry| self.install(self.version(), registry));
         }
     }
 
-    /// Records that the cluster time was `cluster_ms` at the monotonic time `boot_ms`.
-    pub fn set_cluster_time(&self, cluster_ms: u64, boot_ms: u64) {
-        self.cluster_offset_ms.store(cluster_ms.wrapping_sub(boot_ms).cast_signed(), Relaxed);
+    /// Records that the meta group's time was `meta_time` at the monotonic time `boot_ms`.
+    pub fn set_meta_time(&self, meta_time: GroupTime, boot_ms: BootTime) {
+        self.meta_offset_ms.store(meta_time.as_ms().wrapping_sub(boot_ms.as_ms()).cast_signed(), Relaxed);
     }
 
     /// Rebuilds `known`. A registry without `default` means that this user is unchanged, and so needs no
@@ -398,10 +399,10 @@ impl Authenticator {
 
     fn check_current(&self, caller: &Caller, now: Now) -> Result<(), Denied> {
         // The wall clock alone would extend the lifetime of a token that was created while a clock was ahead.
-        let has_passed = |cluster_ms| {
-            cluster_ms <= now.boot_ms.saturating_add_signed(self.cluster_offset_ms.load(Relaxed))
+        let has_passed = |meta_time| {
+            meta_time <= GroupTime::from_ms(now.boot_ms.as_ms()).shifted(self.meta_offset_ms.load(Relaxed))
         };
-        if caller.is_expired(now.wall_ms) || caller.expires_cluster_ms.is_some_and(has_passed) {
+        if caller.is_expired(now.wall_ms) || caller.expires_meta_time.is_some_and(has_passed) {
             Err(Denied::Expired)
         } else if caller.0.basis == Basis::Registry && !self.is_confirmed(now) {
             Err(Denied::Unconfirmed)
@@ -412,7 +413,8 @@ impl Authenticator {
 
     fn is_confirmed(&self, now: Now) -> bool {
         let confirmed = self.confirmed_boot_ms.load(Relaxed);
-        let is_recent = now.boot_ms.saturating_sub(confirmed) < USERS_UNCONFIRMED_MAX.as_millis() as u64;
+        let is_recent =
+            now.boot_ms.ms_since(BootTime::from_ms(confirmed)) < USERS_UNCONFIRMED_MAX.as_millis() as u64;
         confirmed != NEVER && (is_recent || now.accepts_stale_users)
     }
 }

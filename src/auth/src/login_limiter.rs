@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
+use quorate_primitives::time::BootTime;
+
 use crate::limits::{
     AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX, AUTH_LOCKOUT, AUTH_REMEMBERED_MAX,
 };
@@ -30,21 +32,21 @@ pub(super) struct Limiter {
 #[derive(Debug, Default)]
 struct Bucket {
     /// The time at which the last failure will be forgotten, in ms.
-    empty_at_ms: u64,
-    locked_until_ms: u64,
+    empty_at_ms: BootTime,
+    locked_until_ms: BootTime,
     /// The hashes of the latest wrong credentials, oldest first.
     wrong: VecDeque<Digest>,
 }
 
 impl Limiter {
     /// Returns the ms until the address may try again, if it is locked out.
-    pub(super) fn lockout_ms(&self, from: IpAddr, now_ms: u64) -> Option<u64> {
+    pub(super) fn lockout_ms(&self, from: IpAddr, now_ms: BootTime) -> Option<u64> {
         let bucket = self.buckets.get(&network(from))?;
-        bucket.locked_until_ms.checked_sub(now_ms).filter(|left_ms| *left_ms > 0)
+        Some(bucket.locked_until_ms.ms_since(now_ms)).filter(|left_ms| *left_ms > 0)
     }
 
     /// Counts a failure, unless the address has recently sent the same `credentials`.
-    pub(super) fn record_failure(&mut self, from: IpAddr, credentials: Digest, now_ms: u64) {
+    pub(super) fn record_failure(&mut self, from: IpAddr, credentials: Digest, now_ms: BootTime) {
         let from = network(from);
         self.evict_if_full(from, now_ms);
         let bucket = self.buckets.entry(from).or_default();
@@ -55,18 +57,18 @@ impl Limiter {
             bucket.wrong.pop_front();
         }
         bucket.wrong.push_back(credentials);
-        bucket.empty_at_ms = bucket.empty_at_ms.max(now_ms) + FAILURE_WINDOW_MS;
+        bucket.empty_at_ms = bucket.empty_at_ms.max(now_ms).plus_ms(FAILURE_WINDOW_MS);
 
         // More than this remains only if the bucket has `AUTH_FAILURES_MAX` failures, one perhaps partly
         // leaked.
-        if bucket.empty_at_ms - now_ms > (AUTH_FAILURES_MAX - 1) * FAILURE_WINDOW_MS {
-            bucket.locked_until_ms = now_ms + AUTH_LOCKOUT.as_millis() as u64;
+        if bucket.empty_at_ms.ms_since(now_ms) > (AUTH_FAILURES_MAX - 1) * FAILURE_WINDOW_MS {
+            bucket.locked_until_ms = now_ms.plus_ms(AUTH_LOCKOUT.as_millis() as u64);
         }
     }
 
     /// Keeps the table within `AUTH_ADDRESSES_MAX`: evicts all addresses with an empty bucket, then, if
     /// necessary, the one with the fewest failures.
-    fn evict_if_full(&mut self, from: IpAddr, now_ms: u64) {
+    fn evict_if_full(&mut self, from: IpAddr, now_ms: BootTime) {
         if self.buckets.len() < AUTH_ADDRESSES_MAX || self.buckets.contains_key(&from) {
             return;
         }
@@ -94,7 +96,11 @@ mod tests {
     /// Records failed attempts at time 0. Their passwords differ, because a repeated one does not count.
     fn fail(limiter: &mut Limiter, from: &str, times: u64) {
         for guess in 0..times {
-            limiter.record_failure(from.parse().unwrap(), Digest::of(format!("{from}{guess}").as_bytes()), 0);
+            limiter.record_failure(
+                from.parse().unwrap(),
+                Digest::of(format!("{from}{guess}").as_bytes()),
+                BootTime::ZERO,
+            );
         }
     }
 
@@ -106,15 +112,18 @@ mod tests {
 
         // The addresses of an IPv6 /64 network count as one. A lockout lasts 10 s.
         fail(&mut limiter, "2001:db8::1", AUTH_FAILURES_MAX - 1);
-        assert_eq!(lockout(&limiter, "2001:db8::1", 0), None);
+        assert_eq!(lockout(&limiter, "2001:db8::1", BootTime::ZERO), None);
         fail(&mut limiter, "2001:db8::2", 1);
-        assert_eq!(lockout(&limiter, "2001:db8::3", 1), Some(9_999));
-        assert_eq!(lockout(&limiter, "2001:db8::3", 10_000), None);
-        assert_eq!(lockout(&limiter, "2001:db8:0:1::1", 0), None);
+        assert_eq!(lockout(&limiter, "2001:db8::3", BootTime::from_ms(1)), Some(9_999));
+        assert_eq!(lockout(&limiter, "2001:db8::3", BootTime::from_ms(10_000)), None);
+        assert_eq!(lockout(&limiter, "2001:db8:0:1::1", BootTime::ZERO), None);
 
         // An IPv4-mapped address counts as that single IPv4 address.
         fail(&mut limiter, "::ffff:10.0.0.1", AUTH_FAILURES_MAX);
-        assert!(lockout(&limiter, "10.0.0.1", 0).is_some() && lockout(&limiter, "10.0.0.2", 0).is_none());
+        assert!(
+            lockout(&limiter, "10.0.0.1", BootTime::ZERO).is_some()
+                && lockout(&limiter, "10.0.0.2", BootTime::ZERO).is_none()
+        );
     }
 
     #[test]
@@ -124,9 +133,9 @@ mod tests {
 
         // These addresses overflow the table, which must evict them rather than the one that is locked out.
         for number in 0..AUTH_ADDRESSES_MAX as u32 + 10 {
-            limiter.record_failure(Ipv4Addr::from(number).into(), Digest::of(b"guess"), 0);
+            limiter.record_failure(Ipv4Addr::from(number).into(), Digest::of(b"guess"), BootTime::ZERO);
         }
         assert_eq!(limiter.buckets.len(), AUTH_ADDRESSES_MAX);
-        assert!(limiter.lockout_ms("10.0.0.1".parse().unwrap(), 0).is_some());
+        assert!(limiter.lockout_ms("10.0.0.1".parse().unwrap(), BootTime::ZERO).is_some());
     }
 }

@@ -12,6 +12,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::USERS_MAX;
@@ -45,19 +46,19 @@ pub enum RegistryError {
 
 /// The two clocks that must agree before an expired token is deleted.
 ///
-/// The wall clock is enough to refuse a token, but it can jump, and a deletion cannot be undone. The
-/// cluster time, which is the meta group's replicated clock, ignores such a jump.
+/// The wall clock is enough to refuse a token, but it can jump, and a deletion cannot be undone. The meta
+/// group's time ignores such a jump.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpiryClocks {
     /// This node's wall clock, in ms since 1970.
-    pub wall_ms: u64,
-    /// The cluster time in ms, or `None` if this node does not know it yet. No token is deleted then.
-    pub cluster_ms: Option<u64>,
+    pub wall_ms: UnixTime,
+    /// The meta group's time, or `None` if this node does not know it yet. No token is deleted then.
+    pub meta_time: Option<GroupTime>,
 }
 
 impl ExpiryClocks {
     fn is_past_expiry_of(self, user: &User) -> bool {
-        let times = user.expires_cluster_ms.zip(self.cluster_ms);
+        let times = user.expires_meta_time.zip(self.meta_time);
         user.is_expired(self.wall_ms) && times.is_some_and(|(expires_ms, now_ms)| expires_ms <= now_ms)
     }
 }
@@ -111,7 +112,7 @@ impl UserRegistry {
     /// Deletes and returns the token that expired first, or returns `None` if no token has expired.
     pub fn remove_first_expired(&mut self, now: ExpiryClocks) -> Option<User> {
         let expired = self.stored().filter(|user| now.is_past_expiry_of(user));
-        let name = expired.min_by_key(|user| user.expires_cluster_ms)?.name().to_owned();
+        let name = expired.min_by_key(|user| user.expires_meta_time)?.name().to_owned();
         self.users.remove(&name)
     }
 

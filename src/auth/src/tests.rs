@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use quorate_commands::command_info;
 use quorate_config::Secret;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{BootTime, GroupTime, UnixTime};
 use quorate_state::command::{Branch, Command, Condition, Delete, Flush, Get, Incr};
 
 use super::*;
@@ -20,7 +21,7 @@ const STALE_MS: u64 = USERS_UNCONFIRMED_MAX.as_millis() as u64;
 /// Returns a user with these ACL rules. Its id is the length of its name, so "a" has id 1 and "bb" has id
 /// 2. A token contains the id of its user.
 fn user(name: &str, rules: &str) -> User {
-    let mut user = User::new(name.as_bytes(), name.len() as u64, 0, CONTEXT).unwrap();
+    let mut user = User::new(name.as_bytes(), name.len() as u64, UnixTime::ZERO, CONTEXT).unwrap();
     user.apply(&rules.split(' ').collect::<Vec<_>>(), CONTEXT).unwrap();
     user
 }
@@ -95,7 +96,7 @@ proptest! {
     fn acl_file_and_json_keep_a_user(rules in command_rules()) {
         let original = user("a", &format!("on >x %R~a ~b &c db=1 metrics (~* +select|0) {}", rules.join(" ")));
         let mut parsed = Vec::new();
-        acl_file::parse(original.describe(true).as_bytes(), &mut parsed, || 1, 0, CONTEXT).unwrap();
+        acl_file::parse(original.describe(true).as_bytes(), &mut parsed, || 1, UnixTime::ZERO, CONTEXT).unwrap();
         for command in command_info::every() {
             let allows = |user: &User| user.selectors()[0].allows_command(command, None);
             prop_assert_eq!(allows(&parsed[0]), allows(&original));
@@ -123,29 +124,29 @@ fn no_rule_can_end_its_selector_in_an_acl_file() {
 #[test]
 fn acl_file_neither_has_nor_removes_a_user_that_expires() {
     let mut temporary = user("a", "on >x");
-    temporary.expires_ms = Some(1);
+    temporary.expires_ms = Some(UnixTime::from_ms(1));
     let mut registry = registry(&[temporary, user("bb", "on >x")]);
     assert_eq!(registry.for_file().map(User::name).collect::<Vec<_>>(), ["bb"]);
     registry.replace_all(&User::open_default(), Vec::new(), clocks(0, 0)).unwrap();
     assert_eq!(registry.stored().map(User::name).collect::<Vec<_>>(), ["a"]);
 }
 
-fn clocks(wall_ms: u64, cluster_ms: u64) -> ExpiryClocks {
-    ExpiryClocks { wall_ms, cluster_ms: Some(cluster_ms) }
+fn clocks(wall_ms: u64, meta_time: u64) -> ExpiryClocks {
+    ExpiryClocks { wall_ms: UnixTime::from_ms(wall_ms), meta_time: Some(GroupTime::from_ms(meta_time)) }
 }
 
-/// Returns a token that expires at 100 ms on the wall clock, and at 5,000 ms of cluster time.
+/// Returns a token that expires at 100 ms on the wall clock, and at 5,000 ms of the meta group's time.
 fn expiring_token(name: &str) -> User {
     let mut token = user(name, "on >x");
-    token.expires_ms = Some(100);
-    token.expires_cluster_ms = Some(5_000);
+    token.expires_ms = Some(UnixTime::from_ms(100));
+    token.expires_meta_time = Some(GroupTime::from_ms(5_000));
     token
 }
 
 #[test]
 fn token_is_reclaimed_only_if_both_clocks_have_passed_its_expiry() {
     let mut registry = registry(&[expiring_token("a")]);
-    let unknown = ExpiryClocks { wall_ms: u64::MAX, cluster_ms: None };
+    let unknown = ExpiryClocks { wall_ms: UnixTime::MAX, meta_time: None };
     for now in [clocks(u64::MAX, 4_999), clocks(99, u64::MAX), unknown] {
         registry.reclaim_for("a", now);
         assert_eq!(registry.remove_first_expired(now), None, "{now:?}");
@@ -208,7 +209,7 @@ fn node_of_a_cluster_replaces_only_its_own_previous_value() {
 
 /// Returns the moment at which both the wall clock and the monotonic clock show `ms`.
 fn at(ms: u64) -> Now {
-    Now::at(ms, ms)
+    Now::at(UnixTime::from_ms(ms), BootTime::from_ms(ms))
 }
 
 fn registry(users: &[User]) -> UserRegistry {
@@ -235,7 +236,7 @@ fn users_are_valid_only_while_the_registry_is_confirmed() {
         assert_eq!(refusal("a", "x", now), Some(Denied::Unconfirmed), "the registry on disk may be stale");
     }
     assert_eq!(refusal("default", "root-token", at(10)), None, "the root token needs no cluster");
-    authenticator.confirm(10);
+    authenticator.confirm(BootTime::from_ms(10));
     let last = 10 + STALE_MS - 1;
     for (name, password) in [("a", "x"), ("default", "pw")] {
         let caller = sign_in(&authenticator, name, password, at(last)).unwrap();
@@ -255,7 +256,7 @@ fn users_are_valid_only_while_the_registry_is_confirmed() {
 fn older_registry_does_not_restore_a_deleted_user() {
     let authenticator = authenticator();
     let users = [user("a", "on >x")];
-    authenticator.confirm(0);
+    authenticator.confirm(BootTime::ZERO);
     authenticator.update(5, registry(&users));
     let caller = sign_in(&authenticator, "a", "x", at(1)).unwrap();
     authenticator.update(6, registry(&[]));
@@ -273,7 +274,7 @@ fn client_that_got_in_before_the_first_confirmation_must_leave_if_there_is_a_pas
     let closed = || registry(&[user(DEFAULT_USER, "on >pw")]);
     let starting = authenticator();
     let running = authenticator();
-    running.confirm(0);
+    running.confirm(BootTime::ZERO);
 
     // Both nodes accept an anonymous client. But only `running` has confirmed that no password was needed
     // then, whereas `starting` has merely assumed it.
@@ -294,7 +295,7 @@ fn required_passwords_refuse_nopass() {
     let authenticator =
         Authenticator::new(AuthenticatorOptions { requires_passwords: true, ..Default::default() });
     authenticator.update(1, registry(&[user("a", "on nopass")]));
-    authenticator.confirm(0);
+    authenticator.confirm(BootTime::ZERO);
     assert_eq!(authenticator.anonymous(at(0)).err(), Some(Denied::Missing));
     for name in ["a", "default"] {
         assert_eq!(sign_in(&authenticator, name, "any", at(0)).err(), Some(Denied::Invalid));
@@ -306,8 +307,8 @@ fn token_needs_matching_id_and_secret_and_expires() {
     let authenticator = authenticator();
     let token = new_token(1, &[7; 32]);
     let mut one = user("a", &format!("on >{}", token.expose()));
-    one.expires_ms = Some(1_000);
-    authenticator.confirm(0);
+    one.expires_ms = Some(UnixTime::from_ms(1_000));
+    authenticator.confirm(BootTime::ZERO);
     authenticator.update(5, registry(&[one, user("bb", "on >x")]));
     let sign_in = |token: &str, ms| authenticator.authenticate(None, token.as_bytes(), FROM, at(ms));
     assert_eq!(sign_in(new_token(2, &[7; 32]).expose(), 1).err(), Some(Denied::Invalid), "another user's id");
@@ -322,17 +323,20 @@ fn token_also_expires_by_the_cluster_time() {
     let authenticator = authenticator();
     let token = new_token(1, &[7; 32]);
     let mut one = user("a", &format!("on >{}", token.expose()));
-    one.expires_ms = Some(86_400_000);
-    one.expires_cluster_ms = Some(5_000);
-    authenticator.confirm(0);
+    one.expires_ms = Some(UnixTime::from_ms(86_400_000));
+    one.expires_meta_time = Some(GroupTime::from_ms(5_000));
+    authenticator.confirm(BootTime::ZERO);
     authenticator.update(5, registry(&[one]));
     let caller = authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0)).unwrap();
 
-    // The cluster time is 4,000 ms ahead of the monotonic clock, so the token expires when that clock shows
-    // 1,000 ms. The wall clock stays at 0.
-    authenticator.set_cluster_time(4_100, 100);
-    assert_eq!(authenticator.recheck(&caller, || Now::at(0, 999)), Ok(()));
-    assert_eq!(authenticator.recheck(&caller, || Now::at(0, 1_000)), Err(Denied::Expired));
+    // The meta group's time is 4,000 ms ahead of the monotonic clock, so the token expires when that clock
+    // shows 1,000 ms. The wall clock stays at 0.
+    authenticator.set_meta_time(GroupTime::from_ms(4_100), BootTime::from_ms(100));
+    assert_eq!(authenticator.recheck(&caller, || Now::at(UnixTime::ZERO, BootTime::from_ms(999))), Ok(()));
+    assert_eq!(
+        authenticator.recheck(&caller, || Now::at(UnixTime::ZERO, BootTime::from_ms(1_000))),
+        Err(Denied::Expired)
+    );
 }
 
 #[test]
@@ -340,7 +344,7 @@ fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
     let authenticator = authenticator();
     let token = new_token(1, &[7; 32]);
     let sign_in = || authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0));
-    authenticator.confirm(0);
+    authenticator.confirm(BootTime::ZERO);
     assert_eq!(sign_in().unwrap().name(), DEFAULT_USER);
 
     // The registry is empty, but its version shows that it has been changed.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{USER_NAME_BYTES_MAX, USER_RULES_MAX};
@@ -62,13 +63,13 @@ pub struct User {
     /// command.
     is_unrestricted: bool,
     /// When the user was created, in ms since 1970.
-    pub created_ms: u64,
+    pub created_ms: UnixTime,
     /// When the user expires, in ms since 1970, or `None` if it never does.
-    pub expires_ms: Option<u64>,
-    /// When the user expires in cluster time (the meta group's replicated clock), in ms, or `None` if it
-    /// never does. It cannot be derived from `expires_ms`, because the cluster time may have any offset
-    /// from the wall clock.
-    pub expires_cluster_ms: Option<u64>,
+    pub expires_ms: Option<UnixTime>,
+    /// When the user expires in the meta group's time, or `None` if it never does. It cannot be derived from
+    /// `expires_ms`, because the meta group's time may have any offset from the wall clock.
+    #[serde(rename = "expires_cluster_ms")]
+    pub expires_meta_time: Option<GroupTime>,
     /// The rate limit in operations per second, enforced per node, or `None` for no limit.
     pub operations_per_second: Option<u64>,
 }
@@ -81,7 +82,7 @@ impl User {
     pub fn new(
         name: &[u8],
         random: u64,
-        created_ms: u64,
+        created_ms: UnixTime,
         context: RuleContext<'_>,
     ) -> Result<Self, RuleError> {
         let is_valid =
@@ -103,9 +104,9 @@ impl User {
             selectors: vec![Selector::everything()],
             rights: BTreeSet::new(),
             is_unrestricted: true,
-            created_ms: 0,
+            created_ms: UnixTime::ZERO,
             expires_ms: None,
-            expires_cluster_ms: None,
+            expires_meta_time: None,
             operations_per_second: None,
         }
     }
@@ -229,8 +230,8 @@ impl User {
     /// Returns this user as the replacement for `earlier`. It inherits the id and the properties that no
     /// rule can express.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {
-        let Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, .. } = *earlier;
-        Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, ..self }
+        let Self { id, created_ms, expires_ms, expires_meta_time, operations_per_second, .. } = *earlier;
+        Self { id, created_ms, expires_ms, expires_meta_time, operations_per_second, ..self }
     }
 
     /// Returns the name.
@@ -281,7 +282,7 @@ impl User {
     }
 
     /// Returns whether the user has expired.
-    pub fn is_expired(&self, wall_ms: u64) -> bool {
+    pub fn is_expired(&self, wall_ms: UnixTime) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= wall_ms)
     }
 

@@ -9,6 +9,7 @@ use quorate_config::online::Capacity;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::{Position, SlotSpan};
 use quorate_transport::peer::Lane;
@@ -239,7 +240,7 @@ pub(crate) fn leader_of(
 
 /// For each node, the range of its metrics history that the requester already has: the end times of the
 /// first and the last period, in ms.
-pub(crate) type KnownPeriods = BTreeMap<NodeId, (u64, u64)>;
+pub(crate) type KnownPeriods = BTreeMap<NodeId, (UnixTime, UnixTime)>;
 
 /// The peer addresses known to one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

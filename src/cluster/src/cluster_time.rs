@@ -17,6 +17,7 @@ use quorate_node::limits::CLOCK_SKEW_MS_MAX;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
+use quorate_primitives::time::ClusterTime;
 use quorate_primitives::{GroupId, task};
 use quorate_state::command::{Command, Forget};
 use tokio::time::Instant;
@@ -27,9 +28,10 @@ use crate::limits::{CLUSTER_TIME_LAG_MS_MAX, RECONCILE_INTERVAL};
 /// up to a time well after the meta group's last entry.
 pub(crate) fn log_if_behind(storage: &Storage, requests: &Arc<Requests>) {
     let led = storage.data_groups().filter(|group| group.leads());
-    let remembered_ms = led.map(|group| group.map().read().expired_requests_until_ms()).max().unwrap_or(0);
+    let remembered_ms =
+        led.map(|group| group.map().read().expired_requests_until_ms()).max().unwrap_or(ClusterTime::ZERO);
     let Some(meta) = storage.replicas.get(META_GROUP) else { return };
-    if remembered_ms > meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX {
+    if remembered_ms.as_ms() > meta.map().read().time_ms().as_ms() + CLUSTER_TIME_LAG_MS_MAX {
         log_time(requests, META_GROUP);
     }
 }

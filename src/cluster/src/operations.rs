@@ -11,6 +11,7 @@ use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
 use quorate_node::storage::Storage;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId, task};
 use quorate_runtime::clock::wall_ms;
 use tokio::task::AbortHandle;
@@ -28,7 +29,7 @@ pub struct Operations {
     /// Prefix of the ids of operations started by this process.
     run_id: String,
     /// For each running operation, by id: its last `updated_ms`, and when this node first saw that value.
-    seen: Mutex<BTreeMap<String, (u64, Instant)>>,
+    seen: Mutex<BTreeMap<String, (UnixTime, Instant)>>,
     /// The tasks of the operations that this node executes.
     tasks: Mutex<Vec<AbortHandle>>,
 }

@@ -22,6 +22,7 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use quorate_node::storage::Storage;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::{boot_ms, wall_ms};
 use quorate_state::map::SlotSpan;
@@ -707,9 +708,9 @@ fn would_recur(error: &Error) -> bool {
 
 /// Returns the rebalancer's operations (those with a `reason`) that failed within [`REBALANCE_PAUSE`] and
 /// would fail again. An operation that failed because its node stopped has no `error`, and is left out.
-fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
+fn recent_failures(metadata: &ClusterMetadata, now_ms: UnixTime) -> impl Iterator<Item = &Operation> {
     metadata.operations.iter().filter(move |operation| {
-        let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
+        let is_recent = u128::from(now_ms.ms_apart(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
         operation.error.as_ref().is_some_and(would_recur) && operation.reason.is_some() && is_recent
     })
 }
@@ -719,7 +720,7 @@ fn lacks_groups(metadata: &ClusterMetadata, placement: &Placement, total: usize)
     metadata.adds_groups && metadata.groups.len() < total && placement.is_healed()
 }
 
-fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
+fn may_add_groups(metadata: &ClusterMetadata, now_ms: UnixTime) -> bool {
     metadata.running().next().is_none()
         && !metadata.slot_migration_paused
         && !recent_failures(metadata, now_ms).any(|failed| failed.kind == OperationKind::AddGroups)
@@ -741,7 +742,7 @@ fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<
 }
 
 /// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
-fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
+fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: UnixTime) -> Option<Move> {
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind)) {
         return None;
     }
@@ -803,7 +804,7 @@ mod tests {
             groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
             sentinel_master: None,
         };
-        next_replica(&metadata, &mut placement, 100_000).map(|next| next.group)
+        next_replica(&metadata, &mut placement, UnixTime::from_ms(100_000)).map(|next| next.group)
     }
 
     #[tokio::test(start_paused = true)]
@@ -853,24 +854,27 @@ mod tests {
     #[test]
     fn groups_are_not_added_during_an_operation_or_after_a_failure_or_cancellation() {
         let mut metadata = bootstrap(3, 1).initial_metadata();
-        assert!(may_add_groups(&metadata, 100_000));
+        assert!(may_add_groups(&metadata, UnixTime::from_ms(100_000)));
         let growth = Operation {
             reason: Some(MORE_NODES.to_owned()),
             ..new_operation(1, OperationKind::AddGroups, None, None)
         };
         metadata.record(growth.clone());
-        assert!(!may_add_groups(&metadata, 100_000));
+        assert!(!may_add_groups(&metadata, UnixTime::from_ms(100_000)));
         metadata.record(Operation {
             state: OperationState::Failed,
             error: Some(conflict("failed")),
-            updated_ms: 99_000,
+            updated_ms: UnixTime::from_ms(99_000),
             ..growth
         });
 
         // A failure delays the next attempt by `REBALANCE_PAUSE`, which is 30 s.
-        assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
+        assert!(
+            !may_add_groups(&metadata, UnixTime::from_ms(100_000))
+                && may_add_groups(&metadata, UnixTime::from_ms(200_000))
+        );
         metadata.slot_migration_paused = true;
-        assert!(!may_add_groups(&metadata, 200_000));
+        assert!(!may_add_groups(&metadata, UnixTime::from_ms(200_000)));
     }
 
     #[test]
@@ -903,8 +907,8 @@ mod tests {
         };
 
         // The first failure is 1 s old. The second is 40 s old, which is more than `REBALANCE_PAUSE`.
-        assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
-        assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
+        assert_eq!(next_group(&[failed(UnixTime::from_ms(99_000))], NodeTrust::Lost), Some(2));
+        assert_eq!(next_group(&[failed(UnixTime::from_ms(60_000))], NodeTrust::Lost), Some(1));
     }
 
     #[test]
@@ -913,7 +917,7 @@ mod tests {
             state: OperationState::Failed,
             reason: Some(String::new()),
             error: Some(Error::not_applied(kind, "failed")),
-            updated_ms: 99_000,
+            updated_ms: UnixTime::from_ms(99_000),
             ..new_operation(1, OperationKind::AddVoter, Some(1), Some(4))
         };
         assert_eq!(next_group(&[failed(ErrorKind::NoLeader)], NodeTrust::Lost), Some(1));

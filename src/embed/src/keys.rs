@@ -89,7 +89,7 @@ impl Node {
             return Err(rejection_error(&Rejection::WrongType, found.group).without_outcome());
         }
 
-        let ttl = entry.expiry_time.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(found.time_ms)));
+        let ttl = entry.expiry_time.map(|at_ms| Duration::from_millis(at_ms.ms_since(found.time_ms)));
         Ok(Some(Entry { value: entry.value, version: entry.version, ttl }))
     }
 

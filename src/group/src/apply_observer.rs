@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::Condition;
 use quorate_state::map::{ChangeKind, ChangeRecord, KeyEvent, Position, TtlMap};
@@ -112,12 +113,14 @@ impl AppliedState {
         self.commit_demand.is_active() || self.group == META_GROUP || self.key_events.is_enabled()
     }
 
-    pub(crate) fn time_ms(&self) -> u64 {
-        self.time_ms.load(Ordering::Acquire)
+    pub(crate) fn time_ms(&self) -> GroupTime {
+        GroupTime::from_ms(self.time_ms.load(Ordering::Acquire))
     }
 
-    pub(crate) fn expiry_time(&self) -> Option<u64> {
-        Some(self.expiry_time.load(Ordering::Acquire)).filter(|&expiry_time| expiry_time != NO_EXPIRY_TIME)
+    pub(crate) fn expiry_time(&self) -> Option<GroupTime> {
+        Some(self.expiry_time.load(Ordering::Acquire))
+            .filter(|&expiry_time| expiry_time != NO_EXPIRY_TIME)
+            .map(GroupTime::from_ms)
     }
 
     /// Returns the map's version. It grows by one with each change.
@@ -151,8 +154,8 @@ impl AppliedState {
     }
 
     fn update_expiry_time(&self, map: &TtlMap) {
-        self.time_ms.store(map.time_ms(), Ordering::Release);
-        let expiry_time = map.next_expiry_time().unwrap_or(NO_EXPIRY_TIME);
+        self.time_ms.store(map.time_ms().as_ms(), Ordering::Release);
+        let expiry_time = map.next_expiry_time().map_or(NO_EXPIRY_TIME, GroupTime::as_ms);
         if expiry_time < self.expiry_time.swap(expiry_time, Ordering::AcqRel) {
             self.expiry_time_closer.notify_one();
         }

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_primitives::mutant;
+use quorate_primitives::time::{BootTime, GroupTime, UnixTime};
 use quorate_runtime::clock::{boot_ms, wall_ms};
 use quorate_state::map::TtlMap;
 use raft_store::types::LeaderId;
@@ -32,7 +33,7 @@ pub(crate) struct GroupClock {
     offset: AtomicI64,
     /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot
     /// clock. Before that, the offset comes from old entries and does not include the time since.
-    adjusted_at_ms: Mutex<Option<u64>>,
+    adjusted_at_ms: Mutex<Option<BootTime>>,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
     led: RwLock<Option<LeaderId>>,
@@ -51,27 +52,27 @@ impl GroupClock {
     }
 
     /// Returns the estimated time on the leader's clock, in ms, or 0 before any time was received.
-    pub(crate) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> GroupTime {
         match self.offset.load(Ordering::Acquire) {
-            UNSET => 0,
-            offset => boot_ms().saturating_add_signed(offset),
+            UNSET => GroupTime::ZERO,
+            offset => GroupTime::from_ms(boot_ms().as_ms().saturating_add_signed(offset)),
         }
     }
 
     /// Returns the group time and the wall clock for a new entry of this leader, in ms.
-    pub(crate) fn entry_times(&self) -> (u64, u64) {
+    pub(crate) fn entry_times(&self) -> (GroupTime, UnixTime) {
         let time_ms = self.now_ms();
-        let unix_ms = time_ms.saturating_add_signed(self.unix_offset_ms.load(Ordering::Relaxed));
+        let unix_ms = time_ms.to_unix(self.unix_offset_ms.load(Ordering::Relaxed));
         let wall_ms = wall_ms();
-        if unix_ms.abs_diff(wall_ms) <= WALL_CLOCK_TOLERANCE_MS {
+        if unix_ms.ms_apart(wall_ms) <= WALL_CLOCK_TOLERANCE_MS {
             return (time_ms, unix_ms);
         }
         // The wall clock seems to have stepped. If this thread was paused between the two clock readings, the
         // difference comes from the pause instead, so the offset is kept.
-        if self.now_ms().abs_diff(time_ms) > 1 {
+        if self.now_ms().ms_apart(time_ms) > 1 {
             return (time_ms, unix_ms);
         }
-        self.unix_offset_ms.store(wall_ms.wrapping_sub(time_ms).cast_signed(), Ordering::Relaxed);
+        self.unix_offset_ms.store(wall_ms.offset_from(time_ms), Ordering::Relaxed);
         (time_ms, wall_ms)
     }
 
@@ -83,7 +84,7 @@ impl GroupClock {
 
     /// Returns the time that this leader sends to its followers. Returns `None` until the clock has been
     /// adjusted to a leader's, because it may not include the time for which the node was down.
-    pub(crate) fn synchronized_ms(&self) -> Option<u64> {
+    pub(crate) fn synchronized_ms(&self) -> Option<GroupTime> {
         self.adjusted_at_ms.lock().map(|_| self.now_ms())
     }
 
@@ -100,7 +101,7 @@ impl GroupClock {
             *adjusted_at_ms = Some(reading.received_at_ms);
             return self.offset.store(reading.offset(), Ordering::Release);
         };
-        let elapsed_ms = reading.received_at_ms.saturating_sub(last_ms).min(CLOCK_SLEW_PERIOD_MS_MAX);
+        let elapsed_ms = reading.received_at_ms.ms_since(last_ms).min(CLOCK_SLEW_PERIOD_MS_MAX);
         let slew_ms = elapsed_ms / CLOCK_SLEW_DIVISOR;
         if slew_ms > 0 {
             *adjusted_at_ms = Some(reading.received_at_ms);
@@ -115,8 +116,7 @@ impl GroupClock {
         let mut adjusted_at_ms = self.adjusted_at_ms.lock();
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
         self.advance_to(recorded.resume_time(adjusted_at_ms.is_some(), wall_ms()));
-        self.unix_offset_ms
-            .store(recorded.wall_ms.wrapping_sub(recorded.time_ms).cast_signed(), Ordering::Relaxed);
+        self.unix_offset_ms.store(recorded.wall_ms.offset_from(recorded.time_ms), Ordering::Relaxed);
         *adjusted_at_ms = Some(boot_ms());
         let mut led = self.led.write();
         *led = (*led).max(Some(*leader));
@@ -124,16 +124,16 @@ impl GroupClock {
 
     /// Keeps the clock from falling behind the timestamp of an applied entry of `leader`. The entry may be
     /// old, so it never sets the clock back.
-    pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
+    pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: GroupTime) {
         // `mutant!` marks a deliberate bug, which only the tests of the fault checkers enable.
-        if mutant!(OldEntrySetsClockBack) && time_ms > 0 && !self.leads(leader) {
+        if mutant!(OldEntrySetsClockBack) && time_ms > GroupTime::ZERO && !self.leads(leader) {
             self.offset.store(ClockReading::received_now(time_ms).offset(), Ordering::Release);
         }
         self.advance_to(time_ms);
     }
 
-    fn advance_to(&self, time_ms: u64) {
-        if time_ms > 0 {
+    fn advance_to(&self, time_ms: GroupTime) {
+        if time_ms > GroupTime::ZERO {
             self.offset.fetch_max(ClockReading::received_now(time_ms).offset(), Ordering::AcqRel);
         }
     }
@@ -142,37 +142,37 @@ impl GroupClock {
 /// The time in a leader's message, and when that arrived.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockReading {
-    time_ms: u64,
+    time_ms: GroupTime,
     /// When the message arrived, in ms of the boot clock.
-    received_at_ms: u64,
+    received_at_ms: BootTime,
 }
 
 impl ClockReading {
-    pub(crate) fn received_now(time_ms: u64) -> Self {
+    pub(crate) fn received_now(time_ms: GroupTime) -> Self {
         Self { time_ms, received_at_ms: boot_ms() }
     }
 
     fn offset(self) -> i64 {
-        self.time_ms as i64 - self.received_at_ms as i64
+        self.time_ms.as_ms() as i64 - self.received_at_ms.as_ms() as i64
     }
 }
 
 /// Group time and the wall clock that was recorded with it.
 #[derive(Debug, Clone, Copy)]
 struct Recorded {
-    time_ms: u64,
-    wall_ms: u64,
+    time_ms: GroupTime,
+    wall_ms: UnixTime,
 }
 
 impl Recorded {
     /// Returns the minimum group time for a new leader. A new group starts at the wall clock. A synchronized
     /// clock has kept running during any outage. Otherwise time advances by the wall-clock gap since the last
     /// entry, and never backwards; this is the only place where a wall clock moves group time.
-    fn resume_time(self, is_synchronized: bool, wall_ms: u64) -> u64 {
+    fn resume_time(self, is_synchronized: bool, wall_ms: UnixTime) -> GroupTime {
         match (self.time_ms, is_synchronized) {
-            (0, _) => wall_ms,
+            (GroupTime::ZERO, _) => wall_ms.as_group_time(),
             (time_ms, true) => time_ms,
-            (time_ms, false) => time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms)),
+            (time_ms, false) => time_ms.plus_ms(wall_ms.ms_since(self.wall_ms)),
         }
     }
 }
@@ -188,30 +188,40 @@ mod tests {
 
     fn map_at(time_ms: u64, wall_ms: u64) -> TtlMap {
         let mut map = TtlMap::new();
-        map.apply(&BatchBuilder::new().finish(time_ms, wall_ms)).unwrap();
+        map.apply(&BatchBuilder::new().finish(GroupTime::from_ms(time_ms), UnixTime::from_ms(wall_ms)))
+            .unwrap();
         map
     }
 
     #[test]
     fn wall_clock_step_does_not_move_time_at_failover() {
-        let recorded = Recorded { time_ms: 1000, wall_ms: 5000 };
+        let recorded = Recorded { time_ms: GroupTime::from_ms(1000), wall_ms: UnixTime::from_ms(5000) };
 
         // The first argument says whether the replica's clock is synchronized with an earlier leader's. The
         // second is the wall clock.
-        assert_eq!(recorded.resume_time(true, 5000 + 1000 * HOUR), 1000);
-        assert_eq!(recorded.resume_time(true, 0), 1000);
+        assert_eq!(
+            recorded.resume_time(true, UnixTime::from_ms(5000 + 1000 * HOUR)),
+            GroupTime::from_ms(1000)
+        );
+        assert_eq!(recorded.resume_time(true, UnixTime::ZERO), GroupTime::from_ms(1000));
     }
 
     #[test]
     fn full_outage_counts_once_and_never_backwards() {
-        let recorded = Recorded { time_ms: 1000, wall_ms: 5000 };
-        assert_eq!(recorded.resume_time(false, 5000 + HOUR), 1000 + HOUR);
-        assert_eq!(recorded.resume_time(false, 4000), 1000);
+        let recorded = Recorded { time_ms: GroupTime::from_ms(1000), wall_ms: UnixTime::from_ms(5000) };
+        assert_eq!(
+            recorded.resume_time(false, UnixTime::from_ms(5000 + HOUR)),
+            GroupTime::from_ms(1000 + HOUR)
+        );
+        assert_eq!(recorded.resume_time(false, UnixTime::from_ms(4000)), GroupTime::from_ms(1000));
     }
 
     fn assert_about(clock: &GroupClock, expected_ms: u64) {
         let now_ms = clock.now_ms();
-        assert!(now_ms.abs_diff(expected_ms) < 60_000, "{now_ms} instead of {expected_ms}");
+        assert!(
+            now_ms.ms_apart(GroupTime::from_ms(expected_ms)) < 60_000,
+            "{now_ms} instead of {expected_ms}"
+        );
     }
 
     const OTHER: LeaderId = LeaderId { term: 1, node_id: 2 };
@@ -223,24 +233,27 @@ mod tests {
 
         // The clock is at 11 h. Neither a message nor an entry from 10 h may set it back, and the 5 h of
         // wall time since the last entry must not be added.
-        clock.follow(&OTHER, ClockReading::received_now(11 * HOUR));
-        clock.follow(&OTHER, ClockReading { time_ms: 10 * HOUR, received_at_ms: boot_ms() + HOUR });
-        clock.observe_entry(&OTHER, 10 * HOUR);
-        clock.lead(&OWN, &map_at(10 * HOUR, wall_ms() - 5 * HOUR));
+        clock.follow(&OTHER, ClockReading::received_now(GroupTime::from_ms(11 * HOUR)));
+        clock.follow(
+            &OTHER,
+            ClockReading { time_ms: GroupTime::from_ms(10 * HOUR), received_at_ms: boot_ms().plus_ms(HOUR) },
+        );
+        clock.observe_entry(&OTHER, GroupTime::from_ms(10 * HOUR));
+        clock.lead(&OWN, &map_at(10 * HOUR, wall_ms().minus_ms(5 * HOUR).as_ms()));
         assert_about(&clock, 11 * HOUR);
     }
 
     #[test]
     fn restarted_replica_counts_the_outage_unless_a_leader_has_sent_its_time() {
         let clock = GroupClock::new();
-        clock.observe_entry(&OTHER, HOUR);
+        clock.observe_entry(&OTHER, GroupTime::from_ms(HOUR));
         assert_eq!(clock.synchronized_ms(), None);
-        clock.lead(&OWN, &map_at(HOUR, wall_ms() - 10 * HOUR));
+        clock.lead(&OWN, &map_at(HOUR, wall_ms().minus_ms(10 * HOUR).as_ms()));
         assert_about(&clock, 11 * HOUR);
         assert!(clock.synchronized_ms().is_some() && clock.leads(&OWN) && !clock.leads(&LeaderId::new(3, 1)));
 
         // A former leader's message no longer moves the clock of a replica that has led since.
-        clock.follow(&OTHER, ClockReading::received_now(20 * HOUR));
+        clock.follow(&OTHER, ClockReading::received_now(GroupTime::from_ms(20 * HOUR)));
         assert_about(&clock, 11 * HOUR);
     }
 
@@ -248,14 +261,17 @@ mod tests {
     fn leader_keeps_the_unix_offset_of_the_log_unless_its_wall_clock_disagrees() {
         let offset_after_failover = |logged_wall_ms: u64| {
             let clock = GroupClock::new();
-            clock.follow(&OTHER, ClockReading::received_now(HOUR));
+            clock.follow(&OTHER, ClockReading::received_now(GroupTime::from_ms(HOUR)));
             clock.lead(&OWN, &map_at(HOUR, logged_wall_ms));
             let (time_ms, wall_ms) = clock.entry_times();
-            (wall_ms - time_ms).abs_diff(logged_wall_ms - HOUR)
+            wall_ms.offset_from(time_ms).cast_unsigned().abs_diff(logged_wall_ms - HOUR)
         };
         // An attempt during which the thread was paused says nothing.
-        assert!((0..100).any(|_| offset_after_failover(wall_ms() - WALL_CLOCK_TOLERANCE_MS / 2) == 0));
-        assert!((0..100).any(|_| offset_after_failover(wall_ms() - HOUR) >= HOUR - 1));
+        assert!(
+            (0..100)
+                .any(|_| offset_after_failover(wall_ms().minus_ms(WALL_CLOCK_TOLERANCE_MS / 2).as_ms()) == 0)
+        );
+        assert!((0..100).any(|_| offset_after_failover(wall_ms().minus_ms(HOUR).as_ms()) >= HOUR - 1));
     }
 
     #[test]
@@ -263,12 +279,12 @@ mod tests {
         for interval_ms in [1, 50, 200] {
             let clock = GroupClock::new();
             let start_ms = boot_ms();
-            let mut last = ClockReading { time_ms: HOUR, received_at_ms: start_ms };
+            let mut last = ClockReading { time_ms: GroupTime::from_ms(HOUR), received_at_ms: start_ms };
             for elapsed_ms in (0..100_000).step_by(interval_ms) {
                 // The leader's clock is 4 % slower.
                 last = ClockReading {
-                    time_ms: HOUR + elapsed_ms * 24 / 25,
-                    received_at_ms: start_ms + elapsed_ms,
+                    time_ms: GroupTime::from_ms(HOUR + elapsed_ms * 24 / 25),
+                    received_at_ms: start_ms.plus_ms(elapsed_ms),
                 };
                 clock.follow(&OTHER, last);
             }

@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use quorate_primitives::time::BootTime;
 use quorate_runtime::clock::boot_ms;
 use quorate_state::map::Position;
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,7 @@ impl Cell {
 /// The access statistics of a node, which all its groups share.
 #[derive(Debug)]
 pub struct KeyStats {
-    started_ms: u64,
+    started_ms: BootTime,
     buckets: Box<[[Cell; BUCKET_CELLS]]>,
 }
 
@@ -87,7 +88,7 @@ impl Default for KeyStats {
 impl KeyStats {
     /// Returns the time for the other methods: the seconds since the table was created.
     pub fn now_s(&self) -> u32 {
-        (boot_ms().saturating_sub(self.started_ms) / 1000) as u32
+        (boot_ms().ms_since(self.started_ms) / 1000) as u32
     }
 
     pub(crate) fn record_read(&self, position: Position, now_s: u32) {

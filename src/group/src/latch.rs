@@ -480,7 +480,7 @@ impl ReplicaLatches {
     pub fn is_blocked_for(&self, prepare: &Command, age: Duration) -> bool {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
-        let recent_ms = now_ms.saturating_sub(age.as_millis() as u64);
+        let recent_ms = now_ms.minus_ms(age.as_millis() as u64);
         let ends_soon = |id| {
             map.txns().prepared_since(id) > Some(recent_ms) || self.batcher.cleanup.finishing().contains(&id)
         };

@@ -68,6 +68,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use propose::Batcher;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_primitives::codec::DecodeError;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::task_supervision::TaskMonitor;
 use quorate_snapshots::SnapshotStore;
@@ -307,13 +308,13 @@ impl Group {
     }
 
     /// Returns the leader's clock as this replica estimates it, in ms. `expires_in_ms` counts from it.
-    pub fn now_ms(&self) -> u64 {
+    pub fn now_ms(&self) -> GroupTime {
         self.leadership.now_ms()
     }
 
     /// Like [`Self::now_ms`], but `None` until this replica has led the group or received a leader's time.
     /// Before that, its clock may lack the time for which the node was down.
-    pub fn synchronized_ms(&self) -> Option<u64> {
+    pub fn synchronized_ms(&self) -> Option<GroupTime> {
         self.leadership.applied.clock.synchronized_ms()
     }
 
@@ -323,10 +324,10 @@ impl Group {
     pub fn clock_skew_ms(&self) -> Option<i64> {
         let unix_offset_ms = {
             let map = self.map().read();
-            map.wall_ms().wrapping_sub(map.time_ms())
+            map.wall_ms().offset_from(map.time_ms())
         };
-        let logged_ms = self.synchronized_ms()?.wrapping_add(unix_offset_ms);
-        Some(quorate_runtime::clock::wall_ms().wrapping_sub(logged_ms).cast_signed())
+        let logged_ms = self.synchronized_ms()?.to_unix(unix_offset_ms);
+        Some(quorate_runtime::clock::wall_ms().ms_ahead_of(logged_ms))
     }
 
     /// Waits until the map's content may have changed, or the replica has stopped. After a stop, the replica

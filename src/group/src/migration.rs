@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{ImportInvalidations, TxnId};
 use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 
@@ -31,7 +32,7 @@ pub struct ReleasedSlots {
     pub version: u64,
     /// The latest time stated by a request whose idempotency record has expired and been removed, in ms.
     /// See [`TtlMap::expired_requests_until_ms`].
-    pub expired_requests_until_ms: u64,
+    pub expired_requests_until_ms: ClusterTime,
     /// The slots from which keys were removed, each with the largest version of its removed keys.
     pub removed: Vec<(Slot, u64)>,
     /// The invalidations (logical deletions of all keys with a tag or prefix) in these slots whose entries

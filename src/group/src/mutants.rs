@@ -89,7 +89,6 @@ pub(crate) fn unconfirmed(raft: &Raft, lease: Option<&LeaderLease>) -> Option<u6
 /// wall clock. Correct code uses group time, the clock that advances with the log, on which all replicas
 /// agree.
 pub(crate) fn by_own_clock(found: Lookup) -> Lookup {
-    let is_due =
-        matches!(&found, Lookup::Hit(entry) if entry.expiry_time.is_some_and(|at_ms| at_ms <= wall_ms()));
+    let is_due = matches!(&found, Lookup::Hit(entry) if entry.expiry_time.is_some_and(|at_ms| at_ms.as_unix_time() <= wall_ms()));
     if mutant!(ExpireByOwnClock) && is_due { Lookup::Miss } else { found }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use openraft::ServerState;
 use quorate_primitives::codec::Decoder;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::SlotSet;
 use quorate_wal::{EntryId, LogBounds};
@@ -75,7 +76,7 @@ pub struct GroupProbe {
     /// The newest configuration in the log, committed or not.
     pub members: MembersProbe,
     /// The group time of the state: the replicated clock by which keys expire, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The version (sequence number) of the last change to the state.
     pub version: u64,
     /// The epoch (version number) of the slot table that the state knows, and the slots that the group

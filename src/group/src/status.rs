@@ -67,7 +67,7 @@ impl ReplicaStatus {
     pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.leadership.now_ms();
         let is_due = self.leadership.applied.expiry_time().is_some_and(|expiry_time| expiry_time <= now_ms);
-        let behind = now_ms.saturating_sub(self.leadership.map.read().time_ms());
+        let behind = now_ms.ms_since(self.leadership.map.read().time_ms());
         Duration::from_millis(if is_due { behind } else { 0 })
     }
 
@@ -254,7 +254,7 @@ impl ReplicaStatus {
     /// Returns the other groups of the transactions that were prepared here at least `HEALTHY_WITHIN` ago
     /// and are still undecided.
     fn locks_wait_for(&self) -> Vec<GroupId> {
-        let stalled_ms = self.leadership.now_ms().saturating_sub(HEALTHY_WITHIN.as_millis() as u64);
+        let stalled_ms = self.leadership.now_ms().minus_ms(HEALTHY_WITHIN.as_millis() as u64);
         let mut groups = BTreeSet::new();
         for (_, participants) in self.leadership.map.read().txns().prepared_by(stalled_ms) {
             groups.extend(participants.iter().copied().filter(|&group| group != self.id));

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use quorate_primitives::time::GroupTime;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -37,7 +38,7 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
         }
 
         let due_ms = next_tick_ms(applied.time_ms(), expiry_time);
-        let due_in = Duration::from_millis(due_ms.saturating_sub(applied.clock.now_ms()));
+        let due_in = Duration::from_millis(due_ms.ms_since(applied.clock.now_ms()));
         if due_in.is_zero() {
             let is_applied = batcher.propose(Batch::tick()).await.is_ok();
             sleep(if is_applied { TICK_PAUSE_MIN } else { TICK_RETRY }).await;
@@ -50,10 +51,12 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
 }
 
 /// Returns the group time of the next tick, given that of the last entry and the earliest expiry time.
-fn next_tick_ms(entry_ms: u64, expiry_time_ms: u64) -> u64 {
+fn next_tick_ms(entry_ms: GroupTime, expiry_time_ms: GroupTime) -> GroupTime {
     if expiry_time_ms <= entry_ms {
         return entry_ms;
     }
-    expiry_time_ms
-        .clamp(entry_ms + EXPIRY_INTERVAL.as_millis() as u64, entry_ms + TICK_INTERVAL.as_millis() as u64)
+    expiry_time_ms.clamp(
+        entry_ms.plus_ms(EXPIRY_INTERVAL.as_millis() as u64),
+        entry_ms.plus_ms(TICK_INTERVAL.as_millis() as u64),
+    )
 }

@@ -15,6 +15,7 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u32, put_value};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::StoredSnapshot;
 use quorate_transport::peer::Service;
@@ -110,7 +111,7 @@ pub(crate) struct AppendHeader {
     pub(crate) lacks_quorum: bool,
     /// The leader's clock in ms, or `None` while that clock may still lack the time for which its node was
     /// down.
-    pub(crate) time_ms: Option<u64>,
+    pub(crate) time_ms: Option<GroupTime>,
     /// The index of the leadership's first entry, once the leader has applied it. It shows a follower
     /// whether it has committed entries that the group has lost.
     pub(crate) first_index: Option<u64>,

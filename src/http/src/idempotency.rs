@@ -14,6 +14,7 @@ use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::Caller;
 use quorate_cluster::ClusterNode;
 use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use quorate_primitives::time::ClusterTime;
 
 use crate::AppState;
 use crate::extract::DataRequest;
@@ -94,9 +95,9 @@ pub(crate) fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<
     }))
 }
 
-fn parse_valid_until(value: &HeaderValue) -> Result<u64> {
+fn parse_valid_until(value: &HeaderValue) -> Result<ClusterTime> {
     let digits = value.to_str().ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-    digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| {
+    digits.and_then(|digits| digits.parse().ok()).map(ClusterTime::from_ms).ok_or_else(|| {
         bad_request(format!(
             "X-Quorate-Valid-Until-Ms is {value:?}, but must be a Unix time in milliseconds; add the validity to \
              the X-Quorate-Cluster-Time-Ms of /readyz"
@@ -125,6 +126,6 @@ pub(crate) fn add_headers(node: &ClusterNode, response: &mut Response) {
 /// Adds the header with the cluster time, if this node knows that time.
 pub(crate) fn add_cluster_time(node: &ClusterNode, response: &mut Response) {
     if let Some(time_ms) = node.cluster_time_ms() {
-        response.headers_mut().insert(CLUSTER_TIME, HeaderValue::from(time_ms));
+        response.headers_mut().insert(CLUSTER_TIME, HeaderValue::from(time_ms.as_ms()));
     }
 }

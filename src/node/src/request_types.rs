@@ -6,6 +6,7 @@ use quorate_api::error::Result;
 use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Condition, Reply};
 use quorate_state::map::{Entry, KeyRead, Revision, ValuePart};
 
@@ -58,7 +59,7 @@ pub struct ReadOk {
     pub last_cross_group_commit: Revision,
     /// The group time (the group's replicated clock, by which keys expire) of the read, in ms. The entry's
     /// remaining TTL is its expiry time minus this.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The consistency level of the read.
     pub consistency: Consistency,
     /// For `Local`: the maximum staleness in ms. The result reflects every write acknowledged at least this
@@ -72,7 +73,7 @@ impl ReadOk {
     pub(crate) fn of_txn(
         group: GroupId,
         entry: Option<Entry>,
-        time_ms: u64,
+        time_ms: GroupTime,
         consistency: Consistency,
     ) -> Self {
         let revision = Revision::earliest_with(entry.as_ref().map_or(0, |entry| entry.version));
@@ -162,7 +163,7 @@ pub struct WriteOk {
     /// The group that applied the write.
     pub group: GroupId,
     /// The group time at which the write was applied, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The reply to the write command.
     pub reply: Reply,
 }

@@ -50,7 +50,7 @@ fn exported(cluster: &Cluster) -> Vec<String> {
 
 /// Returns an expiry time on a whole second, far from the rounding boundary of [`exported`].
 fn whole_second_in(seconds: u64) -> u64 {
-    quorate_runtime::clock::wall_ms() / 1000 + seconds
+    quorate_runtime::clock::wall_ms().as_ms() / 1000 + seconds
 }
 
 /// Writes 508 keys, which include every type, an expiry time and control characters.

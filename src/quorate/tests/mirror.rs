@@ -12,6 +12,7 @@ use quorate_client::{
 };
 use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::Content;
 use quorate_state::map::Entry;
@@ -217,7 +218,7 @@ async fn partial_merge_does_not_report_not_applied() {
     cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
 
     // A rank decides which of two conflicting writes wins. The keys are new, so any rank will do.
-    let rank = StateRank { time_ms: 1, cluster: Bytes::from("other"), version: 1 };
+    let rank = StateRank { time_ms: GroupTime::from_ms(1), cluster: Bytes::from("other"), version: 1 };
     let state = |key: &'static str, bytes: usize| {
         let entry = Entry {
             value: vec![b'x'; bytes].into(),
@@ -225,10 +226,10 @@ async fn partial_merge_does_not_report_not_applied() {
             content: Content::Octets,
             version: 1,
             expiry_time: None,
-            created_ms: 1,
-            modified_ms: 1,
+            created_ms: GroupTime::from_ms(1),
+            modified_ms: GroupTime::from_ms(1),
         };
-        (Bytes::from(key), MirroredState::Entry(rank.clone(), entry, 1))
+        (Bytes::from(key), MirroredState::Entry(rank.clone(), entry, GroupTime::from_ms(1)))
     };
     let mirror = cluster.servers[0].node.mirror();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
@@ -255,7 +256,8 @@ async fn tombstones_count_towards_the_quota_of_their_namespace() {
 
     // Sends the deletions of ten keys, which are numbered from `first` and padded to `KEY_BYTES`.
     let merge = async |namespace: &str, first: usize, cluster_id: &'static [u8]| {
-        let rank = StateRank { time_ms: 1, cluster: Bytes::from_static(cluster_id), version: 1 };
+        let rank =
+            StateRank { time_ms: GroupTime::from_ms(1), cluster: Bytes::from_static(cluster_id), version: 1 };
         let deletion =
             |number| (format!("{number:KEY_BYTES$}").into(), MirroredState::Deleted(rank.clone(), 1));
         let encoded = quorate_node::encode_states(&(first..first + 10).map(deletion).collect::<Vec<_>>());

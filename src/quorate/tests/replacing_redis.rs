@@ -260,8 +260,8 @@ async fn disabled_commands_are_unknown_everywhere_and_rules_may_name_newer_ones(
 #[tokio::test]
 async fn append_only_directory_is_replayed_without_credentials_or_early_expiry() {
     let dir = quorate_test_dir::tempdir().unwrap();
-    let past = wall_ms() - 60_000;
-    let future = wall_ms() + 3_600_000;
+    let past = wall_ms().minus_ms(60_000);
+    let future = wall_ms().plus_ms(3_600_000);
     let commands = format!(
         "SELECT 3; SET kept 1 PXAT {past}; PERSIST kept; SET extended 1 PXAT {past}; PEXPIREAT extended {future}; \
          SET expired 1 PXAT {past}; INCR expired; HSET h a 1 b 2 c 3; HPEXPIREAT h {past} FIELDS 2 a b; \

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "simulation")]
 use quorate_primitives::simulation::world;
+use quorate_primitives::time::{BootTime, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -20,12 +21,12 @@ static PHASE_NS: LazyLock<u64> = LazyLock::new(|| {
 
 /// Returns the milliseconds since the machine started, including suspended time, plus a constant of less than
 /// 1 ms. This clock never steps.
-pub fn boot_ms() -> u64 {
+pub fn boot_ms() -> BootTime {
     #[cfg(feature = "simulation")]
     if let Some(world) = world() {
-        return world.boot_ns() / NS_PER_MS;
+        return BootTime::from_ms(world.boot_ns() / NS_PER_MS);
     }
-    (ns(ClockId::Boottime) + *PHASE_NS) / NS_PER_MS
+    BootTime::from_ms((ns(ClockId::Boottime) + *PHASE_NS) / NS_PER_MS)
 }
 
 /// Returns the nanoseconds since the machine started, for measurements.
@@ -57,13 +58,15 @@ pub fn suspended_ms() -> u64 {
 
 /// Returns the wall clock, in ms since 1970. It may step in both directions, so keys expire by their
 /// group's replicated clock and not by this one.
-pub fn wall_ms() -> u64 {
+pub fn wall_ms() -> UnixTime {
     #[cfg(feature = "simulation")]
     if let Some(world) = world() {
-        return world.wall_ms();
+        return UnixTime::from_ms(world.wall_ms());
     }
     // This goes through libc, where the tests intercept it to step the clock.
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(UnixTime::ZERO, |since| UnixTime::from_ms(since.as_millis() as u64))
 }
 
 #[inline]
@@ -81,13 +84,13 @@ mod tests {
     #[test]
     fn boot_clock_keeps_its_distance_from_wall_clock() {
         let mut distances = BTreeMap::<u64, u32>::new();
-        let end_ms = boot_ms() + 20;
+        let end_ms = boot_ms().plus_ms(20);
         while boot_ms() < end_ms {
             let before_ms = boot_ms();
             let wall_ms = wall_ms();
             let after_ms = boot_ms();
             if before_ms == after_ms {
-                *distances.entry(wall_ms - before_ms).or_default() += 1;
+                *distances.entry(wall_ms.as_ms() - before_ms.as_ms()).or_default() += 1;
             }
         }
         // The phase is only as exact as the time between two readings, which can show once in each

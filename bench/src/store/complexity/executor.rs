@@ -12,6 +12,7 @@ use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
 use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
 
@@ -31,7 +32,7 @@ impl Executor {
             namespace: 0,
             databases: 16,
             value_bytes_max: VALUE_BYTES_CEILING,
-            wall_ms: WALL_MS,
+            wall_ms: UnixTime::from_ms(WALL_MS),
             seed: 0,
             caller: 0,
         };
@@ -105,23 +106,23 @@ impl Executor {
             Lookup::Hit(entry) => Some(entry),
             _ => None,
         };
-        ReadResult { entry, time_ms: TIME_MS }
+        ReadResult { entry, time_ms: GroupTime::from_ms(TIME_MS) }
     }
 
     fn write(&mut self, command: &Command) -> Applied {
         let mut batch = BatchBuilder::new();
         batch.push(command);
-        let applied = self.map.apply(&batch.finish(TIME_MS, WALL_MS));
+        let applied = self.map.apply(&batch.finish(GroupTime::from_ms(TIME_MS), UnixTime::from_ms(WALL_MS)));
         let mut reply = applied.expect("a batch that was just built decodes").replies.remove(0);
         if reply == Reply::Rejected(Rejection::TooCostly) {
             // A node computes such a command outside the log, on a copy of its keys.
-            let mut copy = DryRun::new(TIME_MS, &TtlPolicies::new());
+            let mut copy = DryRun::new(GroupTime::from_ms(TIME_MS), &TtlPolicies::new());
             for key in command.keys() {
-                copy.add(key, self.read(key, &ValuePart::Full).entry, TIME_MS);
+                copy.add(key, self.read(key, &ValuePart::Full).entry, GroupTime::from_ms(TIME_MS));
             }
             reply = copy.run(command);
         }
-        Applied { reply, time_ms: TIME_MS }
+        Applied { reply, time_ms: GroupTime::from_ms(TIME_MS) }
     }
 
     /// Executes one group's part of a command on the whole keyspace, such as `SCAN`. Returns the number of
@@ -191,7 +192,10 @@ impl Executor {
         for command in commands.iter() {
             batch.push(command);
         }
-        self.map.apply(&batch.finish(TIME_MS, WALL_MS)).unwrap().replies
+        self.map
+            .apply(&batch.finish(GroupTime::from_ms(TIME_MS), UnixTime::from_ms(WALL_MS)))
+            .unwrap()
+            .replies
     }
 
     pub(super) fn map(&self) -> &TtlMap {

@@ -13,6 +13,7 @@ use quorate_node::{ReadOk, WriteOk};
 use quorate_primitives::Few;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::time::UnixTime;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 
@@ -23,7 +24,7 @@ const CONTEXT: Context = Context {
     namespace: DEFAULT_NAMESPACE,
     databases: 1,
     value_bytes_max: VALUE_BYTES_CEILING,
-    wall_ms: 0,
+    wall_ms: UnixTime::ZERO,
     seed: 0,
     caller: 0,
 };
@@ -65,12 +66,12 @@ pub(crate) fn read_reply(builder: ReadReplyBuilder, found: ReadOk) -> Value {
 pub(crate) fn read_result(builder: ReadReplyBuilder, found: ReadOk) -> OperationResult {
     let time_ms = found.time_ms;
     let age_ms = found.staleness_ms;
-    OperationResult { age_ms, ..classify(&Input::default(), read_reply(builder, found), time_ms) }
+    OperationResult { age_ms, ..classify(&Input::default(), read_reply(builder, found), time_ms.as_ms()) }
 }
 
 pub(crate) fn write_result(input: &Input, builder: WriteReplyBuilder, written: WriteOk) -> OperationResult {
     let WriteOk { reply, time_ms, .. } = written;
-    classify(input, builder.build(&CONTEXT, Few::from([Applied { reply, time_ms }])), time_ms)
+    classify(input, builder.build(&CONTEXT, Few::from([Applied { reply, time_ms }])), time_ms.as_ms())
 }
 
 /// Converts a Redis reply about one field. Commands for several fields reply with an array, which is

@@ -15,6 +15,7 @@ use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_primitives::outcome::Outcome as ErrorOutcome;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch,
 };
@@ -126,10 +127,10 @@ pub(crate) fn classify_read(name: &str, result: Result<ReadOk, Error>) -> Operat
     OperationResult {
         outcome: Outcome::Ok,
         output: Some(Output::Read(seen)),
-        time_ms: Some(found.time_ms),
+        time_ms: Some(found.time_ms.as_ms()),
         error: String::new(),
         age_ms: found.staleness_ms,
-        expiry_time: found.entry.and_then(|entry| entry.expiry_time),
+        expiry_time: found.entry.and_then(|entry| entry.expiry_time).map(GroupTime::as_ms),
         is_from_near_cache: false,
     }
 }
@@ -189,8 +190,8 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
     OperationResult {
         outcome: Outcome::Ok,
         output,
-        time_ms,
-        expiry_time,
+        time_ms: time_ms.map(GroupTime::as_ms),
+        expiry_time: expiry_time.map(GroupTime::as_ms),
         ..OperationResult::failed(String::new())
     }
 }

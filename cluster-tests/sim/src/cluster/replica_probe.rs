@@ -86,7 +86,7 @@ fn replica(machine: &Machine, probe: GroupProbe) -> Replica {
         applied: probe.applied.map(id),
         snapshot: probe.snapshot.map(id),
         members: Members { at: probe.members.set_by.map(id), voters: probe.members.voters },
-        time_ms: probe.time_ms,
+        time_ms: probe.time_ms.as_ms(),
         version: probe.version,
         digest: None,
         slots: SlotSet::none(),

@@ -1,5 +1,7 @@
 //! Tests that snapshot corruption is harmless while the in-memory map is intact.
 
+use quorate_primitives::time::{GroupTime, UnixTime};
+
 use super::*;
 
 #[tokio::test]
@@ -58,7 +60,10 @@ async fn a_snapshot_that_would_not_load_never_becomes_current() {
     let condition = Condition::None;
     let mut packer = BatchBuilder::new();
     packer.push(&Command::Set(Set { key: key(3), value: Bytes::new(), content, expiry, condition }));
-    let invalid = RaftEntry { log_id: log_id(2), payload: Payload::Normal(packer.finish(2000, 2)) };
+    let invalid = RaftEntry {
+        log_id: log_id(2),
+        payload: Payload::Normal(packer.finish(GroupTime::from_ms(2000), UnixTime::from_ms(2))),
+    };
     apply(&mut machine, [invalid]).await.unwrap();
     assert_eq!(machine.builder(false).build_snapshot().await.unwrap().meta, valid.meta);
     assert_eq!(current(&mut machine).await.meta, valid.meta);

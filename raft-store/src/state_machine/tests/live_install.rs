@@ -1,5 +1,6 @@
 //! Tests of live install, in which a running replica drops its state and loads a snapshot in its place.
 
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_snapshots::StoredSnapshot;
 use quorate_state::command::AssignSlots;
 use quorate_state::map::SlotSet;
@@ -13,7 +14,10 @@ pub(super) async fn replica(store: &SnapshotStore, last: u64) -> GroupStateMachi
     let mut machine = GroupStateMachine::new(GROUP, store.clone(), Arc::new(()));
     let mut packer = BatchBuilder::new();
     packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }));
-    let assign = RaftEntry { log_id: log_id(1), payload: Payload::Normal(packer.finish(1000, 1)) };
+    let assign = RaftEntry {
+        log_id: log_id(1),
+        payload: Payload::Normal(packer.finish(GroupTime::from_ms(1000), UnixTime::from_ms(1))),
+    };
     apply(&mut machine, std::iter::once(assign).chain((2..=last).map(set))).await.unwrap();
     machine
 }

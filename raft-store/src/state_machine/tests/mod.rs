@@ -12,6 +12,7 @@ use openraft::storage::RaftSnapshotBuilder as _;
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Reply, Set};
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_state::snapshot::ChunkWriter;
@@ -46,7 +47,10 @@ fn set(index: u64) -> RaftEntry {
         let expiry = Expiry::AfterMs(50_000);
         packer.push(&Command::Set(Set { key, value, content, expiry, condition: Condition::None }));
     }
-    RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index * 1000, index)) }
+    RaftEntry {
+        log_id: log_id(index),
+        payload: Payload::Normal(packer.finish(GroupTime::from_ms(index * 1000), UnixTime::from_ms(index))),
+    }
 }
 
 fn blank(index: u64) -> RaftEntry {
@@ -219,11 +223,11 @@ struct RecordingObserver(Mutex<Vec<(&'static str, u64, u64)>>);
 
 impl ApplyObserver for RecordingObserver {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
-        self.0.lock().push(("applied", log_id.index, map.time_ms()));
+        self.0.lock().push(("applied", log_id.index, map.time_ms().as_ms()));
     }
 
     fn restored(&self, map: &TtlMap) {
-        self.0.lock().push(("restored", map.version(), map.time_ms()));
+        self.0.lock().push(("restored", map.version(), map.time_ms().as_ms()));
     }
 }
 
@@ -255,7 +259,7 @@ async fn only_the_meta_group_owns_every_slot_from_the_start() {
     assert!(replies.replies.iter().all(|reply| matches!(reply, Reply::Rejected(_))));
     let replies = machine(&store).apply_entry(set(1)).unwrap();
     assert!(replies.replies.iter().all(|reply| matches!(reply, Reply::Written(_))));
-    assert_eq!(replies.time_ms, 1000);
+    assert_eq!(replies.time_ms, GroupTime::from_ms(1000));
 }
 
 /// A follower that is catching up applies many slow entries in a row, while its node may lead other groups.
@@ -270,7 +274,10 @@ async fn apply_yields_after_each_slow_entry() {
         for _ in 0..LONG_ENTRY_COMMANDS {
             packer.push(&Command::Delete(delete.clone()));
         }
-        RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
+        RaftEntry {
+            log_id: log_id(index),
+            payload: Payload::Normal(packer.finish(GroupTime::from_ms(index), UnixTime::from_ms(index))),
+        }
     };
     let mut yields = 0;
     let others = async {

@@ -115,7 +115,7 @@ impl PageWriter {
         let mut scratch = BytesMut::new();
 
         // The map's times are on the group's replicated clock, and a backup stores Unix times.
-        let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
+        let ahead_ms = map.wall_ms().offset_from(map.time_ms());
         let mut before = from;
         self.next = None;
 

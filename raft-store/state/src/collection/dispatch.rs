@@ -15,6 +15,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_primitives::limits::{
     DECIMAL_WORK_BYTES, HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING,
 };
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::selection::{Selection, Selector};
 use super::stream::{delete, entries, groups, info};
@@ -283,10 +284,12 @@ impl CollectionCall {
 
     /// Returns the call to execute at group time `now_ms` and Unix time `wall_ms`. A write that needs the
     /// times gets both in its last argument.
-    pub(crate) fn at(&self, now_ms: u64, wall_ms: u64) -> Cow<'_, Self> {
+    pub(crate) fn at(&self, now_ms: GroupTime, wall_ms: UnixTime) -> Cow<'_, Self> {
         let mut call = Cow::Borrowed(self);
         if self.command.uses_group_time && self.command.is_write() {
-            call.to_mut().arguments.push([now_ms.to_le_bytes(), wall_ms.to_le_bytes()].concat().into());
+            call.to_mut()
+                .arguments
+                .push([now_ms.as_ms().to_le_bytes(), wall_ms.as_ms().to_le_bytes()].concat().into());
         }
         call
     }

@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::arguments::{integer, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write};
@@ -71,23 +72,23 @@ enum FieldExpiry {
 
 impl FieldExpiry {
     /// Parses an expiry when the Unix time is `wall_ms`.
-    fn parse(argument: &[u8], wall_ms: u64) -> Result<Self, Rejection> {
+    fn parse(argument: &[u8], wall_ms: UnixTime) -> Result<Self, Rejection> {
         let number = |text| u64::try_from(integer(text)?).map_err(|_| syntax_error());
         let ttl_ms = match argument {
             b"keep" => return Ok(Self::Keep),
             b"persist" => return Ok(Self::Persist),
-            [b'@', at_ms @ ..] => number(at_ms)?.saturating_sub(wall_ms),
+            [b'@', at_ms @ ..] => UnixTime::from_ms(number(at_ms)?).ms_since(wall_ms),
             ttl_ms => number(ttl_ms)?,
         };
         Ok(if ttl_ms == 0 { Self::Delete } else { Self::AfterMs(ttl_ms) })
     }
 
-    fn apply(self, hash: &mut Hash, field: &[u8], now_ms: u64) {
+    fn apply(self, hash: &mut Hash, field: &[u8], now_ms: GroupTime) {
         match self {
             Self::Keep => false,
             Self::Persist => hash.persist(field),
             Self::Delete => hash.remove(field),
-            Self::AfterMs(ttl_ms) => hash.set_expiry_time(field, now_ms.saturating_add(ttl_ms)),
+            Self::AfterMs(ttl_ms) => hash.set_expiry_time(field, now_ms.plus_ms(ttl_ms)),
         };
     }
 }
@@ -115,8 +116,8 @@ struct ExpiryArguments<'a> {
     expiry: FieldExpiry,
     /// The arguments between the expiry and the time.
     others: &'a [Bytes],
-    now_ms: u64,
-    wall_ms: u64,
+    now_ms: GroupTime,
+    wall_ms: UnixTime,
 }
 
 /// Parses the expiry, which is the first argument, and the last argument, which contains the group time and
@@ -124,9 +125,9 @@ struct ExpiryArguments<'a> {
 fn expiry_and_time(arguments: &[Bytes]) -> Result<ExpiryArguments<'_>, Rejection> {
     let [expiry, others @ .., times] = arguments else { return Err(syntax_error()) };
     let ([now_ms, wall_ms], []) = times.as_chunks() else { return Err(syntax_error()) };
-    let wall_ms = u64::from_le_bytes(*wall_ms);
+    let wall_ms = UnixTime::from_ms(u64::from_le_bytes(*wall_ms));
     let expiry = FieldExpiry::parse(expiry, wall_ms)?;
-    Ok(ExpiryArguments { expiry, others, now_ms: u64::from_le_bytes(*now_ms), wall_ms })
+    Ok(ExpiryArguments { expiry, others, now_ms: GroupTime::from_ms(u64::from_le_bytes(*now_ms)), wall_ms })
 }
 
 /// `hexpire expiry nx|xx|gt|lt|always field …`
@@ -134,7 +135,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
     let ExpiryArguments { expiry, others, now_ms, .. } = expiry_and_time(arguments)?;
     let (condition, fields) = others.split_first().ok_or_else(syntax_error)?;
     let (new, done) = match expiry {
-        FieldExpiry::AfterMs(ttl_ms) => (now_ms.saturating_add(ttl_ms), CHANGED),
+        FieldExpiry::AfterMs(ttl_ms) => (now_ms.plus_ms(ttl_ms), CHANGED),
         FieldExpiry::Delete => (now_ms, DELETED),
         FieldExpiry::Keep | FieldExpiry::Persist => return Err(syntax_error()),
     };
@@ -169,14 +170,14 @@ fn hgetex(hash: &mut Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> Com
 }
 
 fn hgetdel(hash: &mut Hash, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    get_and_expire(hash, fields, FieldExpiry::Delete, 0, budget)
+    get_and_expire(hash, fields, FieldExpiry::Delete, GroupTime::ZERO, budget)
 }
 
 fn get_and_expire(
     hash: &mut Hash,
     fields: &[Bytes],
     expiry: FieldExpiry,
-    now_ms: u64,
+    now_ms: GroupTime,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
     // Nothing may change before the whole reply is known to fit into the budget.
@@ -222,12 +223,12 @@ fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
 
     // The TTL is negative if a Unix time has passed, so that the later expiry times keep their Unix times.
     let ttl_ms = match (expiry, &arguments[0][..]) {
-        (_, [b'@', at_ms @ ..]) => integer(at_ms)?.saturating_sub_unsigned(wall_ms),
+        (_, [b'@', at_ms @ ..]) => integer(at_ms)?.saturating_sub_unsigned(wall_ms.as_ms()),
         (FieldExpiry::AfterMs(ttl_ms), _) => ttl_ms.cast_signed(),
         _ => 0,
     };
     if let Some(earliest) = hash.next_expiry_time() {
-        hash.shift_expiry_times(ttl_ms.saturating_add(now_ms.wrapping_sub(earliest).cast_signed()));
+        hash.shift_expiry_times(ttl_ms.saturating_add(now_ms.ms_ahead_of(earliest)));
     }
     Ok(CollectionReply::Null)
 }
@@ -242,7 +243,8 @@ fn hpersist(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandRe
 /// time.
 fn hdeadlines(hash: &Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let expiry_time = |field: &Bytes| {
-        hash.expiry_time(field).map_or_else(|| why_no_expiry_time(hash, field), u64::cast_signed)
+        hash.expiry_time(field)
+            .map_or_else(|| why_no_expiry_time(hash, field), |time| time.as_ms().cast_signed())
     };
     Ok(CollectionReply::ExpiryTimes(fields.iter().map(expiry_time).collect()))
 }

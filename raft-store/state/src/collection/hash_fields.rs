@@ -8,6 +8,7 @@ use std::ops::Deref;
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
+use quorate_primitives::time::GroupTime;
 
 use super::{Collection, Dict, PagedList, SortedSet};
 
@@ -30,8 +31,10 @@ pub(super) struct ExpiryTimes {
 }
 
 impl ExpiryTimes {
-    fn expiry_time_of(&self, score: f64) -> u64 {
-        (score as i64).saturating_add(self.origin_ms).clamp(0, EXPIRY_TIME_MS_MAX as i64) as u64
+    fn expiry_time_of(&self, score: f64) -> GroupTime {
+        GroupTime::from_ms(
+            (score as i64).saturating_add(self.origin_ms).clamp(0, EXPIRY_TIME_MS_MAX.as_ms() as i64) as u64,
+        )
     }
 
     pub(super) fn encode_header(&self, out: &mut Vec<u8>) {
@@ -83,24 +86,25 @@ impl Hash {
     }
 
     /// Returns the expiry time of a field in ms, if it has one.
-    pub fn expiry_time(&self, field: &[u8]) -> Option<u64> {
+    pub fn expiry_time(&self, field: &[u8]) -> Option<GroupTime> {
         let expiry_times = self.expiry_times.as_ref()?;
         expiry_times.scored.score(field).map(|score| expiry_times.expiry_time_of(score))
     }
 
     /// Returns the earliest expiry time of any field.
-    pub fn next_expiry_time(&self) -> Option<u64> {
+    pub fn next_expiry_time(&self) -> Option<GroupTime> {
         let expiry_times = self.expiry_times.as_ref()?;
         expiry_times.scored.iter().next().map(|(score, _)| expiry_times.expiry_time_of(score))
     }
 
     /// Sets the expiry time of a field. Returns `false`, and does nothing, if the field does not exist.
-    pub fn set_expiry_time(&mut self, field: &[u8], expiry_time_ms: u64) -> bool {
+    pub fn set_expiry_time(&mut self, field: &[u8], expiry_time_ms: GroupTime) -> bool {
         if !self.fields.contains(field) {
             return false;
         }
         let expiry_times = self.expiry_times.get_or_insert_default();
-        let score = (expiry_time_ms.min(EXPIRY_TIME_MS_MAX) as i64).saturating_sub(expiry_times.origin_ms);
+        let score =
+            (expiry_time_ms.min(EXPIRY_TIME_MS_MAX).as_ms() as i64).saturating_sub(expiry_times.origin_ms);
         expiry_times.scored.insert(field, score as f64);
         true
     }
@@ -121,14 +125,14 @@ impl Hash {
     }
 
     /// Returns the number of fields whose expiry time is at or before `now_ms`.
-    pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
+    pub(crate) fn count_expired(&self, now_ms: GroupTime) -> usize {
         let Some(expiry_times) = &self.expiry_times else { return 0 };
         expiry_times.scored.count_before(|(score, _)| expiry_times.expiry_time_of(score) <= now_ms)
     }
 
     /// Removes up to `max` fields whose expiry time is at or before `now_ms`, the earliest first. Returns
     /// their number.
-    pub fn remove_expired(&mut self, now_ms: u64, max: usize) -> usize {
+    pub fn remove_expired(&mut self, now_ms: GroupTime, max: usize) -> usize {
         let count = self.count_expired(now_ms).min(max);
         let Some(expiry_times) = self.expiry_times.as_mut().filter(|_| count > 0) else { return 0 };
         let expired: Vec<&[u8]> = expiry_times.scored.iter().take(count).map(|(_, field)| field).collect();
@@ -172,7 +176,7 @@ impl Hash {
 
 impl Collection {
     /// Returns the earliest field expiry time, if this is a hash that has any.
-    pub fn field_expiry_time(&self) -> Option<u64> {
+    pub fn field_expiry_time(&self) -> Option<GroupTime> {
         if let Self::Hash(hash) = self { hash.next_expiry_time() } else { None }
     }
 

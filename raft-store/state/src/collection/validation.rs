@@ -127,6 +127,7 @@ fn require(condition: bool, violation: &'static str) -> Result<(), DecodeError> 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_primitives::time::UnixTime;
 
     use super::*;
     use crate::collection::stream::group_tables::PendingEntry;
@@ -143,9 +144,10 @@ mod tests {
         stream.groups.touch_consumer(
             group,
             b"c",
-            crate::collection::stream::group_tables::ConsumerTimes::at(1, true),
+            crate::collection::stream::group_tables::ConsumerTimes::at(UnixTime::from_ms(1), true),
         );
-        let pending = PendingEntry { id: id(5), delivered_ms: 1, delivery_count: 1, consumer: b"c" };
+        let pending =
+            PendingEntry { id: id(5), delivered_ms: UnixTime::from_ms(1), delivery_count: 1, consumer: b"c" };
         stream.groups.change_pending(group, &[(id(5), Some(pending))].into());
         change(&mut stream);
         Collection::Stream(Box::new(stream))

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use proptest::option;
 use proptest::prelude::*;
+use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 
 use super::*;
 use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
@@ -107,7 +108,7 @@ fn expiry() -> impl Strategy<Value = Expiry> {
         Just(Expiry::Never),
         ttl_ms().prop_map(Expiry::AfterMs),
         ttl_ms().prop_map(Expiry::JitteredMs),
-        unix_ms().prop_map(Expiry::AtMs),
+        unix_ms().prop_map(UnixTime::from_ms).prop_map(Expiry::AtMs),
         Just(Expiry::Keep)
     ]
 }
@@ -227,7 +228,7 @@ fn slot_migration_step() -> impl Strategy<Value = Command> {
         2 => (id(), few()).prop_map(|(id, slots)| Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots })),
         2 => (id(), keys(), 0..90u64, few()).prop_map(|(id, keys, version, slots): (_, _, _, SlotSet)| {
             let removed = slots.iter().map(|slot| (slot, version / 2)).collect();
-            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, namespace_epoch: 0, expired_requests_until_ms: 0, removed, keys })
+            Command::AcquireSlots(AcquireSlots { id, start_ms: GroupTime::from_ms(1_000), from: 3, slots, version, namespace_epoch: 0, expired_requests_until_ms: ClusterTime::ZERO, removed, keys })
         }),
     ]
 }
@@ -238,7 +239,15 @@ fn copied_key() -> impl Strategy<Value = CopiedKey> {
         let len = value.len() as u64;
         let created_ms = version * 20;
         let modified_ms = version * 40;
-        Entry { value, len, content, version, expiry_time, created_ms, modified_ms }
+        Entry {
+            value,
+            len,
+            content,
+            version,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            created_ms: GroupTime::from_ms(created_ms),
+            modified_ms: GroupTime::from_ms(modified_ms),
+        }
     });
     (key(), option::of(entry), any::<bool>()).prop_map(|(key, entry, is_lock)| CopiedKey {
         key,
@@ -263,7 +272,7 @@ fn commit_step() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => (id(), txn(), any::<bool>()).prop_map(|(id, txn, is_lock)| {
             let lock = Prepare::lock(id, txn);
-            Command::Prepare(if is_lock { lock } else { Prepare { participants: vec![1, 3], start_ms: 1_000, ..lock } })
+            Command::Prepare(if is_lock { lock } else { Prepare { participants: vec![1, 3], start_ms: GroupTime::from_ms(1_000), ..lock } })
         }),
         4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
         1 => id().prop_map(|id| Command::Resolve(Resolve { id })),
@@ -397,7 +406,7 @@ fn redis() -> impl Strategy<Value = Command> {
         3 => (key(), ttl_ms(), expire_only())
             .prop_map(|(key, ttl_ms, only)| Command::Expire(Expire { key, ttl_ms, only })),
         1 => (key(), unix_ms(), expire_only())
-            .prop_map(|(key, at_ms, only)| Command::ExpireAt(ExpireAt { key, at_ms, only })),
+            .prop_map(|(key, at_ms, only)| Command::ExpireAt(ExpireAt { key, at_ms: UnixTime::from_ms(at_ms), only })),
         2 => (key(), prop_oneof![4 => 0..12u64, 1 => Just(SetRange::AT_END)], value(), len_max()).prop_map(
             |(key, offset, value, len_max)| Command::SetRange(SetRange { key, offset, value, len_max })
         ),
@@ -518,7 +527,13 @@ fn rejection() -> impl Strategy<Value = Rejection> {
 
 fn written() -> impl Strategy<Value = Written> {
     (any::<u64>(), any::<bool>(), any::<Option<u64>>(), option::of(value()), any::<u64>()).prop_map(
-        |(version, created, expiry_time, value, len)| Written { version, created, expiry_time, value, len },
+        |(version, created, expiry_time, value, len)| Written {
+            version,
+            created,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            value,
+            len,
+        },
     )
 }
 
@@ -530,7 +545,7 @@ pub(crate) fn replies() -> impl Strategy<Value = Replies> {
             .prop_map(|(succeeded, replies)| Reply::Branched { succeeded, replies }),
     ];
     (any::<u64>(), prop::collection::vec(reply, 0..8))
-        .prop_map(|(time_ms, replies)| Replies { time_ms, replies })
+        .prop_map(|(time_ms, replies)| Replies { time_ms: GroupTime::from_ms(time_ms), replies })
 }
 
 fn single_reply() -> impl Strategy<Value = Reply> {
@@ -557,9 +572,9 @@ fn entry() -> impl Strategy<Value = Entry> {
             value,
             content,
             version,
-            expiry_time,
-            created_ms,
-            modified_ms,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            created_ms: GroupTime::from_ms(created_ms),
+            modified_ms: GroupTime::from_ms(modified_ms),
         },
     )
 }
@@ -574,5 +589,5 @@ pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> Comman
     for command in commands {
         packer.push(command);
     }
-    packer.finish(time_ms, wall_ms)
+    packer.finish(GroupTime::from_ms(time_ms), UnixTime::from_ms(wall_ms))
 }

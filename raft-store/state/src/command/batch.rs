@@ -18,6 +18,7 @@ use std::fmt;
 use bytes::{Buf, Bytes};
 use quorate_primitives::codec::{DecodeError, Decoder, put_u32};
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::proposal::{proposals, put_proposals};
 use super::{Command, TaggedProposal};
@@ -87,13 +88,13 @@ impl CommandBatch {
     }
 
     /// Returns the leader's group time when it proposed the entry, in ms.
-    pub fn time_ms(&self) -> u64 {
-        (&self.0[TIME_OFFSET..]).get_u64_le()
+    pub fn time_ms(&self) -> GroupTime {
+        GroupTime::from_ms((&self.0[TIME_OFFSET..]).get_u64_le())
     }
 
     /// Returns the leader's wall clock when it proposed the entry, ms since 1970.
-    pub fn wall_ms(&self) -> u64 {
-        (&self.0[WALL_OFFSET..]).get_u64_le()
+    pub fn wall_ms(&self) -> UnixTime {
+        UnixTime::from_ms((&self.0[WALL_OFFSET..]).get_u64_le())
     }
 
     /// Returns the number of commands.
@@ -272,12 +273,12 @@ impl BatchBuilder {
     }
 
     /// Returns the batch, stamped with the leader's time and wall clock, and resets the builder.
-    pub fn finish(&mut self, time_ms: u64, wall_ms: u64) -> CommandBatch {
+    pub fn finish(&mut self, time_ms: GroupTime, wall_ms: UnixTime) -> CommandBatch {
         self.reserve_header();
         let Self { mut buffer, commands, proposals, defers_sync } = std::mem::take(self);
         buffer[0] = if defers_sync { FORMAT | DEFERS_SYNC } else { FORMAT };
-        buffer[TIME_OFFSET..WALL_OFFSET].copy_from_slice(&time_ms.to_le_bytes());
-        buffer[WALL_OFFSET..COUNT_OFFSET].copy_from_slice(&wall_ms.to_le_bytes());
+        buffer[TIME_OFFSET..WALL_OFFSET].copy_from_slice(&time_ms.as_ms().to_le_bytes());
+        buffer[WALL_OFFSET..COUNT_OFFSET].copy_from_slice(&wall_ms.as_ms().to_le_bytes());
         buffer[COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());
         if !proposals.is_empty() {
             buffer[0] |= HAS_PROPOSALS;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
 use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_primitives::time::GroupTime;
 
 use super::tags::{Tags, tags};
 use super::{Rejection, TxnId, put_txn_id, txn_id, uncompressed_len};
@@ -191,7 +192,7 @@ fn uncompressed_content(first: u8, input: &mut Decoder) -> Result<Content, Decod
 
 impl Content {
     /// See [`Collection::field_expiry_time`].
-    pub fn field_expiry_time(&self) -> Option<u64> {
+    pub fn field_expiry_time(&self) -> Option<GroupTime> {
         if let Self::Collection(collection) = self { collection.field_expiry_time() } else { None }
     }
 

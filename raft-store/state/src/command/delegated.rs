@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -47,7 +48,7 @@ pub enum DelegatedResult {
 }
 
 impl DelegatedResult {
-    fn encode(&self, time_ms: u64, replies: &[Reply]) -> Bytes {
+    fn encode(&self, time_ms: GroupTime, replies: &[Reply]) -> Bytes {
         match self {
             Self::Given(result) => result.clone(),
             Self::Replies(commands) => {

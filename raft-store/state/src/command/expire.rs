@@ -7,6 +7,7 @@
 //! *Group time* is the group's replicated clock, which advances with its log entries.
 
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Expiry, Rejection, ReplicatedCommand, Reply};
@@ -54,7 +55,7 @@ pub struct ExpireAt {
     /// The key.
     pub key: Key,
     /// The Unix time at which the key expires, in ms. A time that has passed deletes the key.
-    pub at_ms: u64,
+    pub at_ms: UnixTime,
     /// The condition on the current expiry time.
     pub only: ExpireCondition,
 }
@@ -68,7 +69,7 @@ impl ReplicatedCommand for ExpireAt {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let ttl_ms = self.at_ms.saturating_sub(map.wall_ms());
+        let ttl_ms = self.at_ms.ms_since(map.wall_ms());
         Expire { key: self.key.clone(), ttl_ms, only: self.only }.apply(map)
     }
 }
@@ -93,8 +94,8 @@ pub enum ExpireCondition {
 }
 
 impl ExpireCondition {
-    fn allows(self, current: Option<u64>, new: Option<u64>) -> bool {
-        let never = |expiry_time: Option<u64>| expiry_time.unwrap_or(u64::MAX);
+    fn allows(self, current: Option<GroupTime>, new: Option<GroupTime>) -> bool {
+        let never = |expiry_time: Option<GroupTime>| expiry_time.unwrap_or(GroupTime::MAX);
         match self {
             Self::Always => true,
             Self::WithoutExpiryTime => current.is_none(),

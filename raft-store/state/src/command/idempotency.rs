@@ -8,6 +8,7 @@
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 
 use super::{
     Access, Branch, Command, CommandCodec, Condition, Fence, IdempotentRequest, LockValue, Rejection,
@@ -150,7 +151,7 @@ pub struct StoreResult {
     pub result: Box<Reply>,
     /// The time of the execution in ms, on the same clock as the times in `result`. `None` means the
     /// current group time, which is this group's replicated clock.
-    pub time_ms: Option<u64>,
+    pub time_ms: Option<GroupTime>,
     /// Where the replies to the other commands of this share belong in `result`, in ascending order.
     pub positions: Vec<usize>,
 }
@@ -166,13 +167,13 @@ impl StoreResult {
 
     /// Returns a copy of this command whose result is complete. `own` are the replies to the other commands
     /// of this share, which were executed at group time `now_ms`.
-    pub(super) fn completed(&self, own: &[Reply], now_ms: u64) -> Command {
+    pub(super) fn completed(&self, own: &[Reply], now_ms: GroupTime) -> Command {
         let mut completed = Self { positions: Vec::new(), ..self.clone() };
 
         if let Reply::Branched { replies, .. } = &mut *completed.result {
             // Each group has its own clock, so the times in this share's replies are converted to that of
             // `result`.
-            let by_ms = self.time_ms.unwrap_or(now_ms).wrapping_sub(now_ms).cast_signed();
+            let by_ms = self.time_ms.unwrap_or(now_ms).ms_ahead_of(now_ms);
             for (&position, reply) in self.positions.iter().zip(own) {
                 replies.insert(position.min(replies.len()), reply.clone().shifted(by_ms));
             }

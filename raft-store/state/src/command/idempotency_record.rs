@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{IDEMPOTENCY_RECORD_DIVISOR, VALUE_BYTES_CEILING};
+use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_primitives::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,7 @@ pub struct IdempotentRequest {
     pub digest: [u8; 16],
     /// When the request stops being valid, if the client has stated that. It is in ms of cluster time,
     /// which is the replicated clock of the meta group (the group that stores the cluster's metadata).
-    pub valid_until_ms: Option<u64>,
+    pub valid_until_ms: Option<ClusterTime>,
     /// How long a new record is kept, in ms of group time, which is the replicated clock of this group.
     pub ttl_ms: u64,
     /// The memory that all idempotency records of the group may use, in bytes.
@@ -43,7 +44,7 @@ pub struct IdempotencyRecord {
     /// See [`IdempotentRequest::group`].
     pub group: GroupId,
     /// The group time at which the request was executed, in ms. The times in `result` are on the same clock.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// A [`Reply::Branched`], or the rejection of the whole request.
     pub result: Reply,
 }
@@ -124,7 +125,7 @@ impl IdempotentRequest {
     /// Stores the result of the request, which was executed at `time_ms`, and returns the reply. If the
     /// result is too large, the record contains `Rejection::ResultNotStored` instead, and the result itself
     /// is returned.
-    pub(super) fn store(&self, time_ms: u64, result: Reply, map: &mut TtlMap) -> Reply {
+    pub(super) fn store(&self, time_ms: GroupTime, result: Reply, map: &mut TtlMap) -> Reply {
         // `mutant!` marks a seeded bug, which is active only in tests that must detect it.
         mutant!(SkipDeduplication => return Reply::Stored(self.encode(time_ms, &result)));
         mutant!(UnstoredRefusal => if is_refusal(&result) { return Reply::Stored(self.encode(time_ms, &result)) });
@@ -145,10 +146,10 @@ impl IdempotentRequest {
     }
 
     /// Encodes a record. It begins with `valid_until_ms`, which the keyspace reads when the record expires.
-    pub(crate) fn encode(&self, time_ms: u64, result: &Reply) -> Bytes {
+    pub(crate) fn encode(&self, time_ms: GroupTime, result: &Reply) -> Bytes {
         // 64 bytes are an estimate for everything besides the data of the result.
         let mut record = Vec::with_capacity(64 + result.data_bytes());
-        put_u64(&mut record, self.valid_until_ms.unwrap_or(0));
+        put_u64(&mut record, self.valid_until_ms.unwrap_or(ClusterTime::ZERO).as_ms());
         record.extend_from_slice(&self.digest);
         put_value(&mut record, &(self.group, time_ms));
         put_reply(&mut record, result);

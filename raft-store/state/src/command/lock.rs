@@ -213,6 +213,8 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
+    use quorate_primitives::time::GroupTime;
+
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::map::{DryRun, TtlPolicies};
@@ -284,8 +286,8 @@ mod tests {
 
     #[test]
     fn dry_run_issues_no_fencing_token() {
-        let mut scratch = DryRun::new(1, &TtlPolicies::default());
-        scratch.add(&key(), None, 1);
+        let mut scratch = DryRun::new(GroupTime::from_ms(1), &TtlPolicies::default());
+        scratch.add(&key(), None, GroupTime::from_ms(1));
         assert!(matches!(scratch.run(&acquire("a")), Reply::Rejected(_)));
         assert_eq!(scratch.commands(), []);
     }

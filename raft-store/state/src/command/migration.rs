@@ -14,6 +14,7 @@
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_primitives::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
@@ -97,7 +98,7 @@ pub struct AcquireSlots {
     pub id: TxnId,
     /// This group's time in ms, read before the source stopped serving the slots; see
     /// [`Prepare::start_ms`](super::Prepare::start_ms).
-    pub start_ms: u64,
+    pub start_ms: GroupTime,
     /// The source group, from which the slots migrate.
     pub from: GroupId,
     /// The slots that the source released. Other staged slots are dropped.
@@ -110,7 +111,7 @@ pub struct AcquireSlots {
     pub namespace_epoch: u64,
     /// The source group's [`TtlMap::expired_requests_until_ms`]. Without it, this group would execute a late
     /// copy of a request whose idempotency record has expired in the source.
-    pub expired_requests_until_ms: u64,
+    pub expired_requests_until_ms: ClusterTime,
     /// The tombstone versions: for each slot with removed keys, the highest version among them.
     pub removed: Vec<(Slot, u64)>,
     /// The keys that have changed since they were copied.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::{
     DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint,
 };
+use quorate_primitives::time::GroupTime;
 
 use super::Content;
 use crate::map::{Entry, entry, put_entry};
@@ -74,7 +75,7 @@ pub struct Written {
     pub created: bool,
     /// When the key expires, in ms of group time (the group's replicated clock), or `None` if it never
     /// expires.
-    pub expiry_time: Option<u64>,
+    pub expiry_time: Option<GroupTime>,
     /// The new value, for commands that compute one (`Incr`, `IncrFloat`, `AcquireLock`). `Append` returns
     /// only the new length, in `len`.
     pub value: Option<Bytes>,
@@ -97,7 +98,7 @@ impl Reply {
 
     /// Converts the times in the reply to the clock of another group, which is ahead by `by_ms`.
     pub fn shifted(self, by_ms: i64) -> Self {
-        let shift = |time_ms: u64| time_ms.saturating_add_signed(by_ms);
+        let shift = |time_ms: GroupTime| time_ms.shifted(by_ms);
 
         match self {
             Self::Written(mut written) => {
@@ -141,7 +142,7 @@ const STORED: u8 = 14;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replies {
     /// The group time after the entry was applied, ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// One reply for each command, in order.
     pub replies: Vec<Reply>,
 }
@@ -182,8 +183,8 @@ pub fn put_replies(out: &mut Vec<u8>, replies: &Replies) {
 }
 
 /// Does the same as [`put_replies`], for replies that are borrowed.
-pub(crate) fn put_reply_list(out: &mut Vec<u8>, time_ms: u64, replies: &[Reply]) {
-    put_u64(out, time_ms);
+pub(crate) fn put_reply_list(out: &mut Vec<u8>, time_ms: GroupTime, replies: &[Reply]) {
+    put_u64(out, time_ms.as_ms());
     put_all(out, replies);
 }
 
@@ -195,7 +196,7 @@ pub(crate) fn put_reply_list(out: &mut Vec<u8>, time_ms: u64, replies: &[Reply])
 pub fn replies(input: &mut Decoder) -> Result<Replies, DecodeError> {
     let time_ms = input.u64()?;
     let replies = (0..input.count()?).map(|_| reply(input)).collect::<Result<_, _>>()?;
-    Ok(Replies { time_ms, replies })
+    Ok(Replies { time_ms: GroupTime::from_ms(time_ms), replies })
 }
 
 /// Appends one reply.
@@ -305,7 +306,7 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
 fn put_written(out: &mut Vec<u8>, written: &Written) {
     put_u64(out, written.version);
     out.push(u8::from(written.created));
-    put_option(out, written.expiry_time, put_u64);
+    put_option(out, written.expiry_time.map(GroupTime::as_ms), put_u64);
     put_option(out, written.value.as_deref(), put_bytes);
     put_varint(out, written.len);
 }
@@ -314,7 +315,7 @@ fn written(input: &mut Decoder) -> Result<Written, DecodeError> {
     Ok(Written {
         version: input.u64()?,
         created: input.bool()?,
-        expiry_time: input.option(Decoder::u64)?,
+        expiry_time: input.option(Decoder::u64)?.map(GroupTime::from_ms),
         value: input.option(Decoder::bytes)?,
         len: input.varint()?,
     })

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::time::GroupTime;
 
 use super::{
     Access, Command, CommandCodec, Condition, Content, Delete, Expiry, Growth, Rejection, ReplicatedCommand,
@@ -31,7 +32,12 @@ impl Set {
     /// Returns the change that the command makes to its key at `now_ms`, in group time (the group's
     /// replicated clock). `current` is the version and the times of the key's entry, unless the key is
     /// absent or expired.
-    pub(crate) fn change(&self, current: Option<Stamp>, expiry_time: Option<u64>, now_ms: u64) -> Change<'_> {
+    pub(crate) fn change(
+        &self,
+        current: Option<Stamp>,
+        expiry_time: Option<GroupTime>,
+        now_ms: GroupTime,
+    ) -> Change<'_> {
         let change =
             Change::new(&self.content, RecordValue::Borrowed(&self.value), current, expiry_time, now_ms);
 
@@ -68,7 +74,7 @@ impl Set {
                 // The command has TTLs for the hash's fields. Adding the current time converts them to
                 // expiry times.
                 let mut content = self.content.clone();
-                content.shift_field_expiry_times(map.time_ms().cast_signed());
+                content.shift_field_expiry_times(map.time_ms().as_ms().cast_signed());
                 return map.write(at, Change { content: &content, ..change }).map(Reply::Written);
             }
             return map.write(at, change).map(Reply::Written);
@@ -77,7 +83,7 @@ impl Set {
         // Otherwise earlier commands have staged the value in chunks, and this command refers to it by its
         // id.
         let Value { mut content, bytes } = map.staged.get(id)?.clone();
-        content.shift_field_expiry_times(map.time_ms().cast_signed());
+        content.shift_field_expiry_times(map.time_ms().as_ms().cast_signed());
         map.invalidations.check_tags(at, &content, self.condition)?;
         let reply = if self.expiry.has_passed(map.wall_ms()) {
             self.delete(map)?

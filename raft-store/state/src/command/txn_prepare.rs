@@ -10,6 +10,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
 use quorate_primitives::limits::ENTRY_BUDGET_BYTES;
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, Forget, Rejection, ReplicatedCommand, Reply, Txn};
@@ -45,7 +46,7 @@ pub struct Prepare {
     ///
     /// The command is rejected with [`Rejection::Aborted`] if this time is too far in the past. The group
     /// may have recorded an abort of the transaction, and that record may have expired since.
-    pub start_ms: u64,
+    pub start_ms: GroupTime,
     /// Whether the commands are independent commands from pipelines, each of which has a reply budget (a
     /// limit on the bytes that it returns) of its own. If in total they exceed the budget of a log entry,
     /// the prepare is rejected with [`Rejection::OverBudget`], and the sender splits the commands.
@@ -58,7 +59,7 @@ impl Prepare {
     /// Creates a prepare without participants, which only locks keys. No group queries its outcome, so it
     /// needs no start time and is never rejected as too old.
     pub fn lock(id: TxnId, txn: Txn) -> Self {
-        Self { id, participants: Vec::new(), start_ms: u64::MAX, is_pipeline: false, txn }
+        Self { id, participants: Vec::new(), start_ms: GroupTime::MAX, is_pipeline: false, txn }
     }
 
     /// Runs the commands as one transaction, in which they share one reply budget.

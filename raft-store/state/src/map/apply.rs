@@ -12,6 +12,7 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::{BATCH_COMMANDS_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::GroupTime;
 
 use super::active_expiry::remove_expired;
 use super::entry_commands::AppliedCommands;
@@ -30,13 +31,13 @@ use crate::command::{
 pub(crate) struct Change<'a> {
     pub(crate) content: &'a Content,
     pub(crate) value: RecordValue<'a>,
-    pub(crate) expiry_time: Option<u64>,
+    pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the key was absent or expired before.
     pub(crate) created: bool,
     /// The creation time that the key gets, in ms of group time (the replicated clock that log entries
     /// advance).
-    pub(crate) created_ms: u64,
-    pub(crate) modified_ms: u64,
+    pub(crate) created_ms: GroupTime,
+    pub(crate) modified_ms: GroupTime,
     /// Whether the entry is probably a client's distributed lock. Ignored unless it has an expiry time.
     pub(crate) is_lock: bool,
 }
@@ -48,8 +49,8 @@ impl<'a> Change<'a> {
         content: &'a Content,
         value: RecordValue<'a>,
         current: Option<Stamp>,
-        expiry_time: Option<u64>,
-        now_ms: u64,
+        expiry_time: Option<GroupTime>,
+        now_ms: GroupTime,
     ) -> Self {
         let created = current.is_none();
         let created_ms = current.map_or(now_ms, |stamp| stamp.created_ms);
@@ -161,7 +162,7 @@ impl TtlMap {
     /// if the key is a hash with expired fields, whose removal is about to change its version.
     pub fn meets(&self, key: &Key, condition: Condition) -> bool {
         self.admit(KeyLocation::of(key), condition).is_ok()
-            && self.view().fields_due_since(key.into(), 0).is_none()
+            && self.view().fields_due_since(key.into(), GroupTime::ZERO).is_none()
     }
 
     /// Checks that the group owns the key's slot and that the condition is met. Returns the key's entry,
@@ -255,7 +256,7 @@ impl TtlMap {
         &mut self,
         at: KeyLocation<'_>,
         current: Entry,
-        expiry_time: Option<u64>,
+        expiry_time: Option<GroupTime>,
     ) -> Result<Written, Rejection> {
         let Entry { created_ms, modified_ms, .. } = current;
         let content = &current.content;

@@ -5,13 +5,15 @@
 //! therefore finishes each prepared transaction in its own copy of the map, with the outcome that it has
 //! determined from all groups.
 
+use quorate_primitives::time::GroupTime;
+
 use super::{OverdueTxn, TtlMap};
 use crate::command::TxnId;
 
 impl TtlMap {
     /// Returns the transactions that are prepared here or have a commit record, whatever their age.
     pub fn unfinished_txns(&self) -> Vec<OverdueTxn> {
-        self.txns.overdue(u64::MAX)
+        self.txns.overdue(GroupTime::MAX)
     }
 
     /// Converts a [frozen view](Self::frozen_view) into a checkpoint: applies the prepared transactions for

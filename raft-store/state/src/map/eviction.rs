@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 
 use super::leaf::Leaf;
 use super::slot_tree::LeafCursor;
@@ -28,12 +29,12 @@ pub struct EvictionCandidate {
     pub bytes: u64,
     /// When the entry expires, in ms of group time (the group's replicated clock), or `None` if it never
     /// expires.
-    pub expiry_time: Option<u64>,
+    pub expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
     pub is_lock: bool,
     /// The group time when the value last changed, ms.
-    pub modified_ms: u64,
+    pub modified_ms: GroupTime,
 }
 
 impl TtlMap {

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 
 use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 
 use crate::key_hash::{KeyHash, KeyLocation};
 
@@ -27,17 +28,17 @@ const RUN_ITEMS_STEP: usize = RUN_ITEMS_MAX / 8;
 pub(crate) struct ExpiryItem(u32, u32, KeyHash);
 
 const SLOT_BITS: u32 = Slot::BITS;
-const _: () = assert!(EXPIRY_TIME_MS_MAX.leading_zeros() >= SLOT_BITS && SLOTS.is_power_of_two());
+const _: () = assert!(EXPIRY_TIME_MS_MAX.as_ms().leading_zeros() >= SLOT_BITS && SLOTS.is_power_of_two());
 
 impl ExpiryItem {
-    pub(crate) fn new(expiry_time_ms: u64, slot: Slot, hash: KeyHash) -> Self {
+    pub(crate) fn new(expiry_time_ms: GroupTime, slot: Slot, hash: KeyHash) -> Self {
         debug_assert!(expiry_time_ms <= EXPIRY_TIME_MS_MAX, "expiry times are capped when they are set");
-        let upper = expiry_time_ms << SLOT_BITS | u64::from(slot);
+        let upper = expiry_time_ms.as_ms() << SLOT_BITS | u64::from(slot);
         Self((upper >> 32) as u32, upper as u32, hash)
     }
 
-    pub(crate) fn expiry_time_ms(self) -> u64 {
-        self.upper() >> SLOT_BITS
+    pub(crate) fn expiry_time_ms(self) -> GroupTime {
+        GroupTime::from_ms(self.upper() >> SLOT_BITS)
     }
 
     pub(crate) fn slot(self) -> Slot {
@@ -81,13 +82,13 @@ impl ExpiryIndex {
     }
 
     /// Returns the earliest expiry time, in ms of group time (the group's replicated clock).
-    pub(crate) fn next_expiry_time(&self) -> Option<u64> {
+    pub(crate) fn next_expiry_time(&self) -> Option<GroupTime> {
         self.runs.front().map(|run| run.first.expiry_time_ms())
     }
 
     /// Returns how many entries are expired at `now_ms`. A run that has expired completely is counted
     /// without reading its items.
-    pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
+    pub(crate) fn count_expired(&self, now_ms: GroupTime) -> usize {
         let mut counted = 0;
         for (at, run) in self.runs.iter().enumerate() {
             let next_is_expired =
@@ -126,8 +127,8 @@ impl ExpiryIndex {
     pub(crate) fn change(
         &mut self,
         KeyLocation { slot, hash, .. }: KeyLocation<'_>,
-        before: Option<u64>,
-        after: Option<u64>,
+        before: Option<GroupTime>,
+        after: Option<GroupTime>,
     ) {
         if before != after {
             if let Some(expiry_time) = before {
@@ -149,7 +150,7 @@ impl ExpiryIndex {
     }
 
     /// Removes and returns the earliest items that are expired at `now_ms`, at most `max`, in order.
-    pub(crate) fn take_expired(&mut self, now_ms: u64, max: usize) -> Vec<ExpiryItem> {
+    pub(crate) fn take_expired(&mut self, now_ms: GroupTime, max: usize) -> Vec<ExpiryItem> {
         let mut taken = Vec::new();
         while let Some(run) = self.runs.front_mut() {
             let expired = run
@@ -244,12 +245,15 @@ impl ExpiryIndex {
 fn sort_by_expiry_time(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
     const DIGIT_BITS: u32 = 11;
     let expiry_times = || items.iter().map(|item| item.expiry_time_ms());
-    let first = expiry_times().min().unwrap_or(0);
-    let last = expiry_times().max().unwrap_or(0);
+    let first = expiry_times().min().unwrap_or(GroupTime::ZERO);
+    let last = expiry_times().max().unwrap_or(GroupTime::ZERO);
     let mut sorted = items.clone();
-    for shift in (0..u64::BITS).step_by(DIGIT_BITS as usize).take_while(|shift| (last - first) >> shift > 0) {
-        let digit =
-            |item: &ExpiryItem| ((item.expiry_time_ms() - first) >> shift) as usize % (1 << DIGIT_BITS);
+    for shift in
+        (0..u64::BITS).step_by(DIGIT_BITS as usize).take_while(|shift| (last.ms_since(first)) >> shift > 0)
+    {
+        let digit = |item: &ExpiryItem| {
+            ((item.expiry_time_ms().ms_since(first)) >> shift) as usize % (1 << DIGIT_BITS)
+        };
         let mut offsets = [0; 1 << DIGIT_BITS];
         for item in items.iter() {
             offsets[digit(item)] += 1;

@@ -58,6 +58,7 @@ fn flush_shared(slot: Slot, namespace: Option<NamespaceId>, keyspace: &mut Keysp
 mod tests {
     use bytes::Bytes;
     use quorate_primitives::key::Key;
+    use quorate_primitives::time::GroupTime;
 
     use crate::command::arbitrary::packed;
     use crate::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
@@ -107,7 +108,10 @@ mod tests {
             assert_eq!(map.version(), version + 1);
             assert_eq!(map.stats().keys, (0..KEYS).filter(stays).count() as u64);
             let first_left = (0..KEYS).filter(stays).find(|number| number.is_multiple_of(2));
-            assert_eq!(map.next_expiry_time(), first_left.map(|number| 1_001 + number));
+            assert_eq!(
+                map.next_expiry_time(),
+                first_left.map(|number| 1_001 + number).map(GroupTime::from_ms)
+            );
             for number in 0..KEYS {
                 assert_eq!(matches!(map.get(&key(number)), Lookup::Hit(_)), stays(&number), "{number}");
             }

@@ -14,6 +14,7 @@ use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::limits::{
     IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
 };
+use quorate_primitives::time::ClusterTime;
 
 use super::{KeyLocation, Keyspace, TtlMap, Usage};
 use crate::rejection::Rejection;
@@ -43,7 +44,7 @@ impl TtlMap {
     /// Returns the latest stated time among the idempotency records that have expired and been removed, in
     /// ms of cluster time, which is the replicated clock of the group that stores the cluster's metadata. A
     /// slot migration passes it on to the destination group.
-    pub fn expired_requests_until_ms(&self) -> u64 {
+    pub fn expired_requests_until_ms(&self) -> ClusterTime {
         self.keyspace.header().expired_requests_until_ms
     }
 }
@@ -51,13 +52,13 @@ impl TtlMap {
 impl Keyspace {
     /// Returns the latest stated time among the expired records. This includes the record under the key
     /// `at` as soon as it has expired, although it is removed only later.
-    pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> u64 {
+    pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> ClusterTime {
         let expired = self.find(at).filter(|found| found.record.stamp.is_expired(self.time_ms()));
 
         // A record begins with its stated time.
         let stated_ms =
             expired.and_then(|found| Some(u64::from_le_bytes(*found.uncompressed().ok()?.first_chunk()?)));
-        self.header().expired_requests_until_ms.max(stated_ms.unwrap_or(0))
+        self.header().expired_requests_until_ms.max(ClusterTime::from_ms(stated_ms.unwrap_or(0)))
     }
 
     /// Checks that the user with the internal namespace `owner` may store another idempotency record. That
@@ -85,7 +86,7 @@ impl Keyspace {
     /// needed. Fewer than `n` bytes can have a remaining TTL above that sum divided by `n` (Markov's
     /// inequality).
     fn time_until_below(&self, usage: Usage, bytes: u64) -> u64 {
-        let now_total_ms = u128::from(usage.bytes) * u128::from(self.time_ms());
+        let now_total_ms = u128::from(usage.bytes) * u128::from(self.time_ms().as_ms());
         let left_total_ms = usage.expiry_time_sum_ms.saturating_sub(now_total_ms);
         left_total_ms.div_ceil(bytes.into()).min(IDEMPOTENCY_TTL_MS.into()) as u64
     }

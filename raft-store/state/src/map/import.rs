@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use quorate_primitives::limits::{EXPIRY_TIME_MS_MAX, IMPORTED_VERSION_MAX};
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 
 use super::fill_lease::revoke_fill_lease;
 use super::keyspace::BulkLoad;
@@ -81,7 +82,7 @@ impl TtlMap {
             }
             let mut entry = Cow::Borrowed(entry);
             if entry.content.field_expiry_time().is_some() {
-                let ahead_ms = self.keyspace.time_ms().wrapping_sub(self.keyspace.wall_ms()) as i64;
+                let ahead_ms = self.keyspace.wall_ms().offset_from(self.keyspace.time_ms()).wrapping_neg();
                 entry.to_mut().content.shift_field_expiry_times(ahead_ms);
             }
             load.put(&mut self.keyspace, at, &stamp, &entry, !exists);
@@ -98,8 +99,8 @@ impl TtlMap {
     /// Assigns an entry its version and converts its times to group time. Returns `None` if it has expired.
     fn stamp_imported(&mut self, at: KeyLocation<'_>, entry: &Entry, is_lock: bool) -> Option<Stamp> {
         let now_ms = self.keyspace.time_ms();
-        let ahead_ms = now_ms.wrapping_sub(self.keyspace.wall_ms()) as i64;
-        let to_group_time = |time_ms: u64| time_ms.saturating_add_signed(ahead_ms);
+        let ahead_ms = self.keyspace.wall_ms().offset_from(now_ms).wrapping_neg();
+        let to_group_time = |time_ms: GroupTime| time_ms.shifted(ahead_ms);
         let expiry_time =
             entry.expiry_time.map(|expiry_time| to_group_time(expiry_time).min(EXPIRY_TIME_MS_MAX));
         if expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms) {

@@ -19,6 +19,7 @@ use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_primitives::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 
 use super::{
     ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions, TtlMap,
@@ -281,7 +282,12 @@ pub struct InvalidatedKeys {
 impl KeyView<'_> {
     /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before
     /// `leases_before_ms`, in group time (the group's replicated clock), count as invalidated too.
-    pub fn invalidated_keys(&self, from: Position, limit: usize, leases_before_ms: u64) -> InvalidatedKeys {
+    pub fn invalidated_keys(
+        &self,
+        from: Position,
+        limit: usize,
+        leases_before_ms: GroupTime,
+    ) -> InvalidatedKeys {
         let mut found = InvalidatedKeys::default();
         let mut remaining = limit;
         let mut last = None;

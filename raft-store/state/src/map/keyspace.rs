@@ -23,6 +23,7 @@ use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 
 use super::field_expiry::FieldIndex;
 use super::fill_lease::revoke_fill_lease;
@@ -86,11 +87,11 @@ pub(super) enum Deletion {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct MapHeader {
     /// Group time, the group's replicated clock: the largest leader time of all applied entries, ms.
-    pub(crate) time_ms: u64,
+    pub(crate) time_ms: GroupTime,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep
     /// its distance from group time constant unless their wall clock jumps, so Unix times convert to group
     /// time and back exactly.
-    pub(crate) wall_ms: u64,
+    pub(crate) wall_ms: UnixTime,
     /// The group's version counter, which mutations increment.
     pub(crate) version: u64,
     /// The number of expired keys removed or overwritten since the group was created.
@@ -102,7 +103,7 @@ pub(crate) struct MapHeader {
     /// expired and been removed, in ms of cluster time (the clock of the group that stores the cluster's
     /// metadata). A request without a record whose validity ends no later may be a duplicate of one that
     /// was executed.
-    pub(crate) expired_requests_until_ms: u64,
+    pub(crate) expired_requests_until_ms: ClusterTime,
     /// The epoch of `owned`, which increases whenever the group's slots change; 0 before the first
     /// assignment.
     pub(crate) epoch: u64,
@@ -169,8 +170,8 @@ pub struct MapStats {
 /// A change of an entry's expiry time, which the expiry index does not reflect yet.
 pub(super) struct ExpiryTimeChange<'a> {
     pub(super) at: KeyLocation<'a>,
-    pub(super) before: Option<u64>,
-    pub(super) after: Option<u64>,
+    pub(super) before: Option<GroupTime>,
+    pub(super) after: Option<GroupTime>,
 }
 
 impl Keyspace {
@@ -199,7 +200,7 @@ impl Keyspace {
         self.field_index = FieldIndex::of(&self.slots, &self.header.owned);
     }
 
-    fn reindex_fields(&mut self, at: KeyLocation<'_>, before: Option<u64>, after: Option<u64>) {
+    fn reindex_fields(&mut self, at: KeyLocation<'_>, before: Option<GroupTime>, after: Option<GroupTime>) {
         if before != after {
             self.field_index.change(at.key, self.header.owned.contains(at.slot), before, after);
         }
@@ -217,11 +218,11 @@ impl Keyspace {
         self.header.owned.contains(slot)
     }
 
-    pub(super) fn time_ms(&self) -> u64 {
+    pub(super) fn time_ms(&self) -> GroupTime {
         self.header.time_ms
     }
 
-    pub(super) fn wall_ms(&self) -> u64 {
+    pub(super) fn wall_ms(&self) -> UnixTime {
         self.header.wall_ms
     }
 
@@ -276,7 +277,7 @@ impl Keyspace {
     }
 
     /// Raises `MapHeader::expired_requests_until_ms` to at least `until_ms`.
-    pub(super) fn raise_expired_requests(&mut self, until_ms: u64) {
+    pub(super) fn raise_expired_requests(&mut self, until_ms: ClusterTime) {
         self.header.expired_requests_until_ms = self.header.expired_requests_until_ms.max(until_ms);
     }
 
@@ -304,7 +305,7 @@ impl Keyspace {
 
     /// Advances group time, which never goes back. A late entry from a deposed leader changes neither group
     /// time nor the wall clock.
-    pub(super) fn advance(&mut self, time_ms: u64, wall_ms: u64) {
+    pub(super) fn advance(&mut self, time_ms: GroupTime, wall_ms: UnixTime) {
         let head = &mut self.header;
         if time_ms >= head.time_ms {
             head.time_ms = time_ms;
@@ -616,7 +617,7 @@ impl Keyspace {
         self.reindex_fields(KeyLocation::of(key), None, self.field_expiry_time(key));
     }
 
-    fn field_expiry_time(&self, key: &Key) -> Option<u64> {
+    fn field_expiry_time(&self, key: &Key) -> Option<GroupTime> {
         if !self.slots.usage().has_field_expiry_times() {
             return None;
         }

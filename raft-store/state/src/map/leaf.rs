@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX};
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::GroupTime;
 
 use super::expiry_index::ExpiryItem;
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
@@ -40,7 +41,7 @@ pub(crate) struct NewEntry<'a> {
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
     /// In ms of group time, the group's replicated clock.
-    pub(crate) expiry_time: Option<u64>,
+    pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock.
     pub(crate) is_lock: bool,
     /// The record as it is stored in a page.
@@ -58,9 +59,9 @@ pub struct FoundRecord<'a> {
 /// A summary of a replaced or removed entry, for updating the usage and the expiry index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntrySummary {
-    pub(crate) expiry_time: Option<u64>,
+    pub(crate) expiry_time: Option<GroupTime>,
     /// The earliest expiry time of a hash's fields.
-    pub(crate) field_expiry_time: Option<u64>,
+    pub(crate) field_expiry_time: Option<GroupTime>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
     pub(crate) is_lock: bool,
@@ -199,12 +200,12 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the group time when the entry expires (ms), or `None` if it never expires.
-    pub fn expiry_time(&self) -> Option<u64> {
+    pub fn expiry_time(&self) -> Option<GroupTime> {
         self.record.stamp.expiry_time
     }
 
     /// Returns the earliest expiry time of the entry and its hash fields, if it has passed at `now_ms`.
-    pub fn due_since(&self, now_ms: u64) -> Option<u64> {
+    pub fn due_since(&self, now_ms: GroupTime) -> Option<GroupTime> {
         let earliest = self.record.stamp.expiry_time.into_iter().chain(self.record.field_expiry_time).min();
         earliest.filter(|&expiry_time| expiry_time <= now_ms)
     }

@@ -13,6 +13,7 @@
 
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 
 use super::{
     Entry, FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Lookup, Slots, Transactions,
@@ -52,7 +53,7 @@ impl<'a> KeyView<'a> {
     /// Returns the earliest expiry time of a key or its hash fields that has passed at `now_ms`, but has
     /// not taken effect yet. Expiry takes effect only when a log entry advances group time or removes the
     /// fields, so until then a read of the key would be out of date.
-    pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
+    pub fn due_since(&self, key: KeyRef<'_>, now_ms: GroupTime) -> Option<GroupTime> {
         let expiry_time = self.visible(key.into())?.expiry_time();
         let pending =
             expiry_time.filter(|&expiry_time| self.keyspace.time_ms() < expiry_time && expiry_time <= now_ms);

@@ -90,6 +90,7 @@ pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
 pub use namespaces::{NamespaceEpochs, NamespaceTable, client_namespace};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;
@@ -284,20 +285,18 @@ impl TtlMap {
     #[inline]
     pub(crate) fn complete_part(&self, entry: Entry, part: &ValuePart) -> Entry {
         match part {
-            ValuePart::UnixTime => {
-                entry.with_unix_offset(self.wall_ms().wrapping_sub(self.time_ms()).cast_signed())
-            }
+            ValuePart::UnixTime => entry.with_unix_offset(self.wall_ms().offset_from(self.time_ms())),
             _ => entry,
         }
     }
 
     /// Returns the group time, ms: the largest leader time of all applied log entries.
-    pub fn time_ms(&self) -> u64 {
+    pub fn time_ms(&self) -> GroupTime {
         self.keyspace.time_ms()
     }
 
     /// Returns the leader's wall clock, as recorded with the log entry that last moved group time.
-    pub fn wall_ms(&self) -> u64 {
+    pub fn wall_ms(&self) -> UnixTime {
         self.keyspace.wall_ms()
     }
 
@@ -314,7 +313,7 @@ impl TtlMap {
     }
 
     /// Returns the earliest expiry time of all entries and hash fields, expired or not.
-    pub fn next_expiry_time(&self) -> Option<u64> {
+    pub fn next_expiry_time(&self) -> Option<GroupTime> {
         let of_fields = self.keyspace.field_index().next_expiry_time();
         self.keyspace.expiry_index().next_expiry_time().into_iter().chain(of_fields).min()
     }
@@ -368,7 +367,7 @@ impl TtlMap {
 
     /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`, and the
     /// incoming migration and staged values that have stalled.
-    pub fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
+    pub fn overdue(&self, time_ms: GroupTime) -> Vec<OverdueTxn> {
         let mut overdue = self.txns.overdue(time_ms);
         overdue.extend(self.incoming.abandoned(self.time_ms()).map(OverdueTxn::AbandonedCopy));
         overdue.extend(self.staged.abandoned(time_ms).map(OverdueTxn::AbandonedCopy));

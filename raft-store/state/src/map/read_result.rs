@@ -8,6 +8,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::PREVIEW_BYTES;
 use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
+use quorate_primitives::time::GroupTime;
 
 use super::IndexRange;
 use crate::chunk::Value;
@@ -131,11 +132,11 @@ pub struct Entry {
     /// The value of the group's version counter when the entry last changed.
     pub version: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
-    pub expiry_time: Option<u64>,
+    pub expiry_time: Option<GroupTime>,
     /// Group time when the key was created, ms.
-    pub created_ms: u64,
+    pub created_ms: GroupTime,
     /// The group time when the value last changed, ms. A new expiry time alone does not change it.
-    pub modified_ms: u64,
+    pub modified_ms: GroupTime,
 }
 
 impl Entry {
@@ -152,7 +153,7 @@ impl Entry {
     /// becomes the Unix time of `modified_ms` rather than the offset, so that it stays valid if the entry
     /// is converted to another group's clock.
     pub fn with_unix_offset(self, offset_ms: i64) -> Self {
-        let unix_ms = self.modified_ms.cast_signed().wrapping_add(offset_ms);
+        let unix_ms = self.modified_ms.as_ms().cast_signed().wrapping_add(offset_ms);
         Self { value: CollectionReply::Int(unix_ms).encode(), ..self }
     }
 
@@ -162,7 +163,7 @@ impl Entry {
         let Ok(CollectionReply::Int(unix_ms)) = CollectionReply::decode(self.value.clone()) else {
             return None;
         };
-        Some(unix_ms.wrapping_sub(self.modified_ms.cast_signed()))
+        Some(unix_ms.wrapping_sub(self.modified_ms.as_ms().cast_signed()))
     }
 
     /// Returns whether the entry is a large collection that was read without its elements.
@@ -233,9 +234,9 @@ pub enum Lookup {
 /// Appends an entry.
 pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_u64(out, entry.version);
-    put_option(out, entry.expiry_time, put_u64);
-    put_u64(out, entry.created_ms);
-    put_u64(out, entry.modified_ms);
+    put_option(out, entry.expiry_time.map(GroupTime::as_ms), put_u64);
+    put_u64(out, entry.created_ms.as_ms());
+    put_u64(out, entry.modified_ms.as_ms());
     put_content(out, &entry.content);
     put_varint(out, entry.len);
     put_bytes(out, &entry.value);
@@ -248,9 +249,9 @@ pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 /// If the input is truncated, or has an invalid flag, length or content type.
 pub fn entry(input: &mut Decoder) -> Result<Entry, DecodeError> {
     let version = input.u64()?;
-    let expiry_time = input.option(Decoder::u64)?;
-    let created_ms = input.u64()?;
-    let modified_ms = input.u64()?;
+    let expiry_time = input.option(Decoder::u64)?.map(GroupTime::from_ms);
+    let created_ms = GroupTime::from_ms(input.u64()?);
+    let modified_ms = GroupTime::from_ms(input.u64()?);
     let content = content(input)?;
     let len = input.varint()?;
     Ok(Entry { value: input.bytes()?, len, content, version, expiry_time, created_ms, modified_ms })

@@ -30,6 +30,7 @@ use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{
     CONTENT_TYPE_BYTES_MAX, EXPIRY_TIME_MS_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING,
 };
+use quorate_primitives::time::GroupTime;
 
 use super::{Entry, KeyRef};
 use crate::collection::Collection;
@@ -65,16 +66,16 @@ const MEDIA: u8 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) version: u64,
-    pub(crate) expiry_time: Option<u64>,
-    pub(crate) created_ms: u64,
-    pub(crate) modified_ms: u64,
+    pub(crate) expiry_time: Option<GroupTime>,
+    pub(crate) created_ms: GroupTime,
+    pub(crate) modified_ms: GroupTime,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
     pub(crate) is_lock: bool,
 }
 
 impl Stamp {
-    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: GroupTime) -> bool {
         self.expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms)
     }
 }
@@ -85,7 +86,7 @@ pub(crate) struct Record<'a> {
     pub(crate) key: KeyRef<'a>,
     pub(crate) stamp: Stamp,
     /// The earliest field expiry time of a hash.
-    pub(crate) field_expiry_time: Option<u64>,
+    pub(crate) field_expiry_time: Option<GroupTime>,
     /// The length of the value as it is stored.
     pub(crate) value_len: usize,
     pub(crate) is_compressed: bool,
@@ -113,7 +114,7 @@ pub(crate) fn put_head(
     content: &Content,
     value_len: usize,
 ) {
-    let modified = stamp.modified_ms.wrapping_sub(stamp.created_ms);
+    let modified = stamp.modified_ms.as_ms().wrapping_sub(stamp.created_ms.as_ms());
     let field_expiry_time = content.field_expiry_time();
     let flags = [
         (field_expiry_time.is_some(), HAS_FIELD_EXPIRY_TIME),
@@ -135,15 +136,15 @@ pub(crate) fn put_head(
     out.extend_from_slice(key.user_key);
 
     put_varint(out, stamp.version);
-    put_varint(out, stamp.created_ms);
+    put_varint(out, stamp.created_ms.as_ms());
     if modified > 0 {
         put_varint(out, modified);
     }
     if let Some(expiry_time) = stamp.expiry_time {
-        put_varint(out, expiry_time.wrapping_sub(stamp.modified_ms));
+        put_varint(out, expiry_time.as_ms().wrapping_sub(stamp.modified_ms.as_ms()));
     }
     if let Some(expiry_time) = field_expiry_time {
-        put_varint(out, expiry_time);
+        put_varint(out, expiry_time.as_ms());
     }
 
     if content.tags().is_some() {
@@ -191,7 +192,7 @@ impl<'a> Record<'a> {
         Ok(Self {
             key,
             stamp,
-            field_expiry_time,
+            field_expiry_time: field_expiry_time.map(GroupTime::from_ms),
             value_len,
             is_compressed,
             is_collection,
@@ -244,7 +245,7 @@ fn has_field_expiry_time(flags: u8) -> bool {
 }
 
 /// Returns the [`Record::field_expiry_time`] of a valid record. It decodes only a record that has one.
-pub(super) fn field_expiry_time_of(bytes: &[u8]) -> Option<u64> {
+pub(super) fn field_expiry_time_of(bytes: &[u8]) -> Option<GroupTime> {
     if has_field_expiry_time(bytes[0]) { Record::from_validated(bytes).field_expiry_time } else { None }
 }
 
@@ -439,14 +440,20 @@ impl<'a> Input<'a> {
         if flags & HAS_EXPIRY_TIME != 0 {
             expiry_time = Some(modified_ms.wrapping_add(self.varint()?));
         }
-        if expiry_time > Some(EXPIRY_TIME_MS_MAX) {
+        if expiry_time > Some(EXPIRY_TIME_MS_MAX.as_ms()) {
             return Err(DecodeError::Invalid("expiry time"));
         }
         let is_lock = flags & IS_LOCK != 0;
         if is_lock && expiry_time.is_none() {
             return Err(DecodeError::Invalid("lock"));
         }
-        Ok(Stamp { version, expiry_time, created_ms, modified_ms, is_lock })
+        Ok(Stamp {
+            version,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            created_ms: GroupTime::from_ms(created_ms),
+            modified_ms: GroupTime::from_ms(modified_ms),
+            is_lock,
+        })
     }
 
     /// Reads the media type and tags of a record whose flags indicate a media type.

@@ -17,6 +17,7 @@ use quorate_primitives::blocking::{cores, parallel_map};
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::FILL_LEASES;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::GroupTime;
 
 use super::fill_lease::has_fill_leases;
 use super::keyspace::{ExpiryTimeChange, store};
@@ -47,7 +48,7 @@ struct Write<'a> {
     at: KeyLocation<'a>,
     set: &'a Set,
     version: u64,
-    now_ms: u64,
+    now_ms: GroupTime,
 }
 
 impl TtlMap {
@@ -69,7 +70,7 @@ impl TtlMap {
         let is_acknowledged = acknowledged_entries(entries);
         for (index, decoded) in entries.iter().enumerate() {
             let now_ms = self.keyspace.time_ms().max(decoded.entry.time_ms());
-            first_expiry = first_expiry.min(now_ms.saturating_add(decoded.ttl_min_ms));
+            first_expiry = first_expiry.min(now_ms.plus_ms(decoded.ttl_min_ms));
             if first_expiry > now_ms && is_acknowledged[index] && self.can_parallelise(decoded) {
                 self.add_to_run(decoded, &mut run);
             } else {
@@ -84,8 +85,8 @@ impl TtlMap {
 
     /// Returns the earliest group time (the group's replicated clock) at which a log entry would remove an
     /// expired key.
-    fn first_expiry(&self) -> u64 {
-        self.next_expiry_time().unwrap_or(u64::MAX)
+    fn first_expiry(&self) -> GroupTime {
+        self.next_expiry_time().unwrap_or(GroupTime::MAX)
     }
 
     /// Returns whether a log entry consists only of `Set` commands that will succeed, and the map has no

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISIT_KEY_BYTES, SCAN_VISITED_MAX};
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -88,7 +89,7 @@ pub struct KeyPage {
     /// has ended.
     pub next: Option<Position>,
     /// The earliest expiry time of the returned keys.
-    pub expiry_time: Option<u64>,
+    pub expiry_time: Option<GroupTime>,
 }
 
 impl Position {

@@ -15,6 +15,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{STAGED_IMPORTS_MAX, STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 
 use super::{CopiedKey, KeyLocation, Keyspace, TtlMap, Usage};
 use crate::chunk::detached::DetachedValues;
@@ -31,7 +32,7 @@ struct StagedValue {
     /// The number of chunks so far.
     chunks: u64,
     /// The group time at which the last chunk arrived, ms.
-    since_ms: u64,
+    since_ms: GroupTime,
     /// If the chunks carry changes to the collection of a key, the size of that collection. The two values
     /// share their pages, so only the growth beyond this size counts as memory.
     shared_bytes: usize,
@@ -155,11 +156,9 @@ impl StagedValues {
     }
 
     /// Returns the IDs of the transfers that had stalled by group time `time_ms`.
-    pub(super) fn abandoned(&self, time_ms: u64) -> impl Iterator<Item = TxnId> {
-        let stalled = self
-            .0
-            .iter()
-            .filter(move |(_, staged)| time_ms.saturating_sub(staged.since_ms) >= STAGED_VALUE_TTL_MS);
+    pub(super) fn abandoned(&self, time_ms: GroupTime) -> impl Iterator<Item = TxnId> {
+        let stalled =
+            self.0.iter().filter(move |(_, staged)| time_ms.ms_since(staged.since_ms) >= STAGED_VALUE_TTL_MS);
         stalled.map(|(id, _)| *id)
     }
 

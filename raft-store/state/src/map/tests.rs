@@ -7,6 +7,7 @@ use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
     EXPIRED_REMOVED_PER_ENTRY,
 };
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::active_expiry::expiry_budget;
 use super::model::Model;
@@ -66,7 +67,7 @@ proptest! {
                 Step::Apply(by, commands) => {
                     time_ms = time_ms.saturating_add_signed(by);
                     let entry = packed(time_ms, wall_ms, &commands);
-                    let expected = model.apply(time_ms, wall_ms, &commands);
+                    let expected = model.apply(GroupTime::from_ms(time_ms), UnixTime::from_ms(wall_ms), &commands);
                     prop_assert_eq!(&steady.apply(&entry).unwrap(), &expected);
                     prop_assert_eq!(&restoring.apply(&entry).unwrap(), &expected);
                 }
@@ -88,7 +89,7 @@ proptest! {
         for (by, command) in steps {
             time_ms += by;
             let commands = [command];
-            let expected = model.apply(time_ms, time_ms, &commands);
+            let expected = model.apply(GroupTime::from_ms(time_ms), UnixTime::from_ms(time_ms), &commands);
             prop_assert_eq!(map.apply(&packed(time_ms, time_ms, &commands)).unwrap(), expected);
             check_against(&model, &map)?;
         }
@@ -181,9 +182,9 @@ fn expiry_removes_limited_number_per_entry() {
     // The earliest expiry times go first, and each command adds two removals to the budget.
     apply(&mut map, 200, &[set(numbered(1000), 50), set(numbered(1001), 50)]);
     assert_eq!(map.stats().keys, 227 - (64 + 2 * 2 + 227 / 32) + 2);
-    assert_eq!(map.next_expiry_time(), Some(110));
+    assert_eq!(map.next_expiry_time(), Some(GroupTime::from_ms(110)));
     apply(&mut map, 200, &[]);
-    assert_eq!(map.next_expiry_time(), Some(111));
+    assert_eq!(map.next_expiry_time(), Some(GroupTime::from_ms(111)));
 }
 
 #[test]
@@ -276,9 +277,9 @@ fn late_entry_does_not_rewind_clocks() {
     let mut map = TtlMap::owning_all();
     map.apply(&packed(100, 9_000, &[])).unwrap();
     map.apply(&packed(99, 9_500, &[])).unwrap();
-    assert_eq!((map.time_ms(), map.wall_ms()), (100, 9_000));
+    assert_eq!((map.time_ms(), map.wall_ms()), (GroupTime::from_ms(100), UnixTime::from_ms(9_000)));
     map.apply(&packed(100, 9_600, &[])).unwrap();
-    assert_eq!((map.time_ms(), map.wall_ms()), (100, 9_600));
+    assert_eq!((map.time_ms(), map.wall_ms()), (GroupTime::from_ms(100), UnixTime::from_ms(9_600)));
 }
 
 #[test]

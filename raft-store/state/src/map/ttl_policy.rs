@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_primitives::key::{LOCK_PREFIX, NamespaceId};
 use quorate_primitives::limits::LOCK_VALUE_BYTES_MAX;
+use quorate_primitives::time::GroupTime;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -64,7 +65,7 @@ impl Keyspace {
         at: KeyLocation<'_>,
         expiry: Expiry,
         current: Option<Stamp>,
-    ) -> Option<u64> {
+    ) -> Option<GroupTime> {
         let now_ms = self.time_ms();
         let old = current.and_then(|stamp| stamp.expiry_time);
         let expiry = expiry.relative_to(self.wall_ms());
@@ -95,8 +96,8 @@ impl Keyspace {
         &self,
         at: KeyLocation<'_>,
         value: &[u8],
-        expiry_time: Option<u64>,
-    ) -> Option<u64> {
+        expiry_time: Option<GroupTime>,
+    ) -> Option<GroupTime> {
         let Some(max_ms) = self.ttl_max_ms(at) else { return expiry_time };
         let latest = Expiry::AfterMs(max_ms).expiry_time(self.time_ms(), None);
 
@@ -107,7 +108,7 @@ impl Keyspace {
     }
 
     /// Returns the expiry time of the lock that is stored under a key, if `value` is that same lock.
-    fn granted_expiry_time(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<u64> {
+    fn granted_expiry_time(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<GroupTime> {
         if !at.key.user_key().starts_with(LOCK_PREFIX) || value.len() > LOCK_VALUE_BYTES_MAX {
             return None;
         }

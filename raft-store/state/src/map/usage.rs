@@ -13,6 +13,7 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 
 use quorate_primitives::key::{DEFAULT_NAMESPACE, IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
 use super::leaf::EntrySummary;
@@ -42,7 +43,7 @@ impl Usage {
         // `IDEMPOTENCY_RECORDS` is the bit that marks the internal namespaces of those records.
         let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
         let expiry_time_sum_ms =
-            expiry_time.map_or(0, |expiry_time| u128::from(expiry_time) * u128::from(weight));
+            expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()) * u128::from(weight));
         let lock_bytes = if is_lock { bytes } else { 0 };
         Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), expiry_time_sum_ms }
     }
@@ -188,7 +189,7 @@ pub(super) fn entry_cost(record: &Record<'_>) -> u64 {
         + field_index_cost(record.key, record.field_expiry_time)
 }
 
-pub(super) fn field_index_cost(key: KeyRef<'_>, field_expiry_time: Option<u64>) -> u64 {
+pub(super) fn field_index_cost(key: KeyRef<'_>, field_expiry_time: Option<GroupTime>) -> u64 {
     field_expiry_time.map_or(0, |_| FIELD_EXPIRY_TIME_OVERHEAD_BYTES + key.user_key.len() as u64)
 }
 
@@ -220,7 +221,12 @@ mod tests {
         let entries = entries.map(|(namespace, expiry_time)| {
             (
                 namespace,
-                EntrySummary { expiry_time, field_expiry_time: None, bytes: 10, is_lock: namespace == 7 },
+                EntrySummary {
+                    expiry_time: expiry_time.map(GroupTime::from_ms),
+                    field_expiry_time: None,
+                    bytes: 10,
+                    is_lock: namespace == 7,
+                },
             )
         });
         let mut usage = UsageByNamespace::default();

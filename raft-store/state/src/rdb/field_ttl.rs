@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::time::GroupTime;
 
 use super::DecodeBudget;
 use super::collections::add_name;
@@ -64,7 +65,7 @@ pub(super) fn read(
 
     let mut hash = Hash::from(loader.fields);
     for (field, expiry_time_ms) in loader.expiry_times {
-        hash.set_expiry_time(&field, expiry_time_ms);
+        hash.set_expiry_time(&field, GroupTime::from_ms(expiry_time_ms));
     }
     Ok(hash)
 }
@@ -100,7 +101,9 @@ pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
     for (field, value) in hash.iter() {
         put_length(
             out,
-            hash.expiry_time(field).map_or(0, |expiry_time_ms| expiry_time_ms.saturating_sub(first_ms) + 1),
+            hash.expiry_time(field)
+                .map(GroupTime::as_ms)
+                .map_or(0, |expiry_time_ms| expiry_time_ms.saturating_sub(first_ms) + 1),
         );
         put_string(out, field);
         put_string(out, value);
@@ -113,6 +116,6 @@ pub(super) fn put_for_valkey(out: &mut Vec<u8>, hash: &Hash) {
     for (field, value) in hash.iter() {
         put_string(out, field);
         put_string(out, value);
-        put_u64(out, hash.expiry_time(field).unwrap_or(NEVER));
+        put_u64(out, hash.expiry_time(field).map_or(NEVER, GroupTime::as_ms));
     }
 }

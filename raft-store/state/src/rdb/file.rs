@@ -6,6 +6,7 @@
 use bytes::{Buf, Bytes};
 use quorate_primitives::codec::{DecodeError, Decoder};
 use quorate_primitives::limits::IMPORT_EXPANSION_MAX;
+use quorate_primitives::time::UnixTime;
 
 use super::strings::{number, skip_string, string};
 use super::{DecodeBudget, RdbValue, VALKEY_VERSION, VERSION_MAX, skip_value, unsupported, update_checksum};
@@ -20,7 +21,7 @@ pub struct RdbKey {
     /// The key's decoded value.
     pub value: RdbValue,
     /// The key's expiry time, in Unix milliseconds.
-    pub expiry_time_ms: Option<u64>,
+    pub expiry_time_ms: Option<UnixTime>,
 }
 
 /// An item in an RDB file.
@@ -266,7 +267,12 @@ impl RdbReader {
             let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);
             let value = RdbValue::read(value_type, self.is_valkey, &mut encoded, IMPORT_EXPANSION_MAX);
             return Ok(Some(match value {
-                Ok(value) => RdbItem::Key(Box::new(RdbKey { database, key, value, expiry_time_ms })),
+                Ok(value) => RdbItem::Key(Box::new(RdbKey {
+                    database,
+                    key,
+                    value,
+                    expiry_time_ms: expiry_time_ms.map(UnixTime::from_ms),
+                })),
                 Err(error) => RdbItem::Invalid { database, key, error },
             }));
         }

@@ -18,6 +18,7 @@ mod writer;
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
+use quorate_primitives::time::UnixTime;
 use strings::{put_length, put_string, string};
 use thiserror::Error;
 
@@ -174,9 +175,10 @@ impl RdbValue {
 
     /// Removes the fields of a hash that have expired at `now_ms`, in Unix time. Returns `None` if none is
     /// left.
-    pub fn without_expired_fields(mut self, now_ms: u64) -> Option<Self> {
+    pub fn without_expired_fields(mut self, now_ms: UnixTime) -> Option<Self> {
         if let Self::Collection(Collection::Hash(hash)) = &mut self {
-            hash.remove_expired(now_ms, usize::MAX);
+            // The hash is in no group yet, so its expiry times are still Unix times.
+            hash.remove_expired(now_ms.as_group_time(), usize::MAX);
             if hash.is_empty() {
                 return None;
             }
@@ -224,7 +226,7 @@ impl RdbValue {
             }
             Self::Collection(Collection::Hash(fields)) => match fields.next_expiry_time() {
                 Some(_) if is_valkey => field_ttl::put_for_valkey(out, fields),
-                Some(first_ms) => field_ttl::put(out, fields, first_ms),
+                Some(first_ms) => field_ttl::put(out, fields, first_ms.as_ms()),
                 None => put_all(out, fields.len(), fields.iter().flat_map(|(name, value)| [name, value])),
             },
             Self::Collection(Collection::SortedSet(members)) => {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::integer::parse_integer;
+use quorate_primitives::time::UnixTime;
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
@@ -148,9 +149,10 @@ fn read_group(
 
     for _ in 0..count(input)? {
         let consumer = string(input, budget)?;
-        let seen_ms = input.u64()?;
+        let seen_ms = UnixTime::from_ms(input.u64()?);
         // Older formats have no active time, and Redis then takes the seen time.
-        let active_ms = if value_type >= value_type::STREAM_3 { input.u64()? } else { seen_ms };
+        let active_ms =
+            if value_type >= value_type::STREAM_3 { UnixTime::from_ms(input.u64()?) } else { seen_ms };
         let times = ConsumerTimes { seen_ms, active_ms: Some(active_ms).filter(|time_ms| *time_ms != NEVER) };
         budget.store(consumer.len() + 2 * size_of::<u64>())?;
         if !groups.touch_consumer(group, &consumer, times) {
@@ -162,7 +164,7 @@ fn read_group(
     if value_type >= value_type::STREAM_5 {
         let released = read_owned(RELEASED_CONSUMER, &mut delivered, input, budget)?;
         if !released.is_empty() {
-            groups.touch_consumer(group, RELEASED_CONSUMER, ConsumerTimes::at(0, false));
+            groups.touch_consumer(group, RELEASED_CONSUMER, ConsumerTimes::at(UnixTime::ZERO, false));
             groups.change_pending(group, &released);
         }
     }
@@ -185,7 +187,15 @@ fn read_owned<'a>(
         budget.store(2 * consumer.len())?;
         let id = raw_id(input)?;
         let (delivered_ms, delivery_count) = delivered.remove(&id).ok_or(INVALID)?;
-        pending.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer }));
+        pending.insert(
+            id,
+            Some(PendingEntry {
+                id,
+                delivered_ms: UnixTime::from_ms(delivered_ms),
+                delivery_count,
+                consumer,
+            }),
+        );
     }
     Ok(pending)
 }
@@ -245,13 +255,13 @@ fn put_group(out: &mut Vec<u8>, group: ConsumerGroup<'_>) {
     put_length(out, group.pending_len() as u64);
     for entry in group.pending_from(StreamId::ZERO) {
         out.extend_from_slice(&entry.id.to_bytes());
-        put_u64(out, entry.delivered_ms);
+        put_u64(out, entry.delivered_ms.as_ms());
         put_length(out, entry.delivery_count);
     }
     put_length(out, group.consumer_count() as u64);
     for (consumer, times) in group.consumers() {
         put_string(out, consumer);
-        put_u64(out, times.seen_ms);
+        put_u64(out, times.seen_ms.as_ms());
         put_length(out, group.pending_count(consumer) as u64);
         let own = group.pending_of(consumer, StreamId::ZERO);
         for entry in own {

@@ -71,7 +71,7 @@ impl RdbWriter {
         }
         if let Some(expiry_time_ms) = key.expiry_time_ms {
             out.push(opcode::EXPIRE_TIME_MS);
-            put_u64(out, expiry_time_ms);
+            put_u64(out, expiry_time_ms.as_ms());
         }
         out.push(value_type);
         put_string(out, &key.key);

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 
 use crate::chunk::detached::DetachedValues;
 use crate::chunk::{ValueAssembler, ValueWriter};
@@ -142,9 +143,14 @@ fn encode(
 ) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(FORMAT);
-    for number in
-        [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.key_count()]
-    {
+    for number in [
+        head.time_ms.as_ms(),
+        head.wall_ms.as_ms(),
+        head.version,
+        head.expired_total,
+        head.epoch,
+        slots.key_count(),
+    ] {
         put_u64(&mut out, number);
     }
     put_slot_set(&mut out, &head.owned);
@@ -155,7 +161,7 @@ fn encode(
     }
     incoming.put(&mut out);
     put_varint(&mut out, head.evicted_total);
-    put_varint(&mut out, head.expired_requests_until_ms);
+    put_varint(&mut out, head.expired_requests_until_ms.as_ms());
     put_value(&mut out, &*head.namespaces);
     put_invalidated(&mut out, invalidations);
     put_value(&mut out, &(state_chunks, values));
@@ -174,10 +180,17 @@ fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
     let [time_ms, wall_ms, version, expired_total, epoch, keys] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
-    let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
+    let mut head = MapHeader {
+        time_ms: GroupTime::from_ms(time_ms),
+        wall_ms: UnixTime::from_ms(wall_ms),
+        version,
+        expired_total,
+        epoch,
+        ..MapHeader::owning(owned)
+    };
     let incoming = IncomingMigration::read(&mut input)?;
     head.evicted_total = input.varint()?;
-    head.expired_requests_until_ms = input.varint()?;
+    head.expired_requests_until_ms = ClusterTime::from_ms(input.varint()?);
     head.namespaces = Arc::new(input.value()?);
     let invalidations = invalidated(&mut input)?;
     let counts = input.value()?;

@@ -6,6 +6,7 @@ use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_primitives::slot::slot_of;
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::*;
 use crate::chunk::tests::collection_of;
@@ -137,7 +138,10 @@ fn chunks_are_size_limited_and_round_trip() {
     let restored = read(&chunks).unwrap();
     assert_eq!(restored.validate(), Ok(()));
     assert_eq!(restored.digest(), map.digest());
-    assert_eq!((restored.wall_ms(), restored.next_expiry_time()), (7_000, Some(600)));
+    assert_eq!(
+        (restored.wall_ms(), restored.next_expiry_time()),
+        (UnixTime::from_ms(7_000), Some(GroupTime::from_ms(600)))
+    );
 }
 
 #[test]

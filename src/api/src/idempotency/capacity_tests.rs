@@ -2,6 +2,7 @@
 //! simulated: the tests apply log entries with advancing timestamps to the map of one group.
 
 use quorate_config::Config;
+use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Condition, Content, Expiry, Get, Incr, Set};
 use quorate_state::map::{IdempotencyUsage, TtlMap};
 
@@ -40,7 +41,7 @@ impl Group {
             let key = IdempotencyKey {
                 caller,
                 name: self.requests.to_string().into_bytes(),
-                valid_until_ms: valid_ms.map(|ms| self.now_ms + ms),
+                valid_until_ms: valid_ms.map(|ms| self.now_ms + ms).map(ClusterTime::from_ms),
                 ..IdempotencyKey::default()
             };
 
@@ -52,7 +53,10 @@ impl Group {
             entry.push(&Command::Idempotent(once));
         }
 
-        let applied = self.map.apply(&entry.finish(self.now_ms, self.now_ms)).unwrap();
+        let applied = self
+            .map
+            .apply(&entry.finish(GroupTime::from_ms(self.now_ms), UnixTime::from_ms(self.now_ms)))
+            .unwrap();
         applied.replies.iter().all(|reply| matches!(reply, Reply::Stored(_)))
     }
 

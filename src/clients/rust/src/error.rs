@@ -135,7 +135,8 @@ fn retry_after(received: &HeaderMap) -> Option<Duration> {
     }
 
     let time = |name| httpdate::parse_http_date(received.get(name)?.to_str().ok()?).ok();
-    let now = time(header::DATE).unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall_ms()));
+    let now =
+        time(header::DATE).unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall_ms().as_ms()));
     time(header::RETRY_AFTER)?.duration_since(now).ok()
 }
 

@@ -327,7 +327,7 @@ impl<D: MirrorDestination> Mirror<D> {
             let mut states = KeyStates {
                 encoded: response.body,
                 keys: Vec::new(),
-                read_ms: requested_ms..=clock::wall_ms(),
+                read_ms: requested_ms.as_ms()..=clock::wall_ms().as_ms(),
             };
 
             let mut deferred = KeyBatch::new();

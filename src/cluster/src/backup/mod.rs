@@ -159,7 +159,7 @@ impl Backups {
             id: random_id(),
             cluster_id: metadata.cluster_id.clone(),
             taken_ms: wall_ms(),
-            cluster_time_ms: self.storage.time_of(META_GROUP),
+            meta_time: self.storage.time_of(META_GROUP),
             based_on: since.map(|since| since.id),
             stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
             namespaces: namespaces.collect(),

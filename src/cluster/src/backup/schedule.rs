@@ -10,6 +10,7 @@ use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::metadata::META_GROUP;
 use quorate_node::metadata::backup_schedule::BackupSchedule;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
@@ -72,7 +73,7 @@ impl Backups {
 
         // The backup is incremental if an intact full backup is at most `full_every_ms` old. Ages are
         // measured on the meta group's replicated clock.
-        let base_since_ms = self.storage.time_of(META_GROUP).saturating_sub(schedule.full_every_ms);
+        let base_since_ms = self.storage.time_of(META_GROUP).minus_ms(schedule.full_every_ms);
         let since = destination.base_for_increment(all, &cluster_id, base_since_ms).await;
         let since = match since {
             Ok(since) => since,
@@ -125,7 +126,7 @@ impl Backups {
     async fn record_attempt(
         &self,
         schedule: &BackupSchedule,
-        taken_ms: Option<u64>,
+        taken_ms: Option<UnixTime>,
         error: Option<&str>,
     ) -> Result<()> {
         let failed_ms = error.is_some().then(wall_ms);

@@ -2,17 +2,18 @@
 //!
 //! The name and `taken_ms` of a backup come from the wall clock of one node. They only order the backups of
 //! different clusters. Within a cluster, the versions of the slots, which grow with every write, give the
-//! order. The cluster time, a replicated clock that ignores a step of a node's wall clock, gives the ages.
-//! If those two contradict each other, the order is unknown.
+//! order. The meta group's time, which ignores a step of a node's wall clock, gives the ages. If those two
+//! contradict each other, the order is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_node::limits::{BACKUP_AHEAD_MS_MAX, BACKUP_OVERDUE_INTERVALS, CLOCK_SKEW_MS_MAX};
 use quorate_node::metadata::backup_schedule::BackupSchedule;
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::{BackupHead, StoredBackup};
 
-/// Two backups of a cluster whose versions contradict their cluster times.
+/// Two backups of a cluster whose versions contradict the meta group's time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{later} has a later time than {earlier}, but older data, as after a rollback of a data directory. Move \
@@ -27,13 +28,13 @@ impl BackupHead {
     /// Returns a sort key that grows from each backup of a cluster to the next. Its first part is the sum
     /// of the versions of all slots, which decreases only if a data directory is rolled back. The two times
     /// only order backups between which no key has changed.
-    fn position(&self) -> (u128, u64, u64) {
+    fn position(&self) -> (u128, GroupTime, UnixTime) {
         let mut versions = 0;
         for slots in &self.versions {
             let count = u128::from(slots.last.saturating_sub(slots.first)) + 1;
             versions += count * u128::from(slots.version);
         }
-        (versions, self.cluster_time_ms, self.taken_ms)
+        (versions, self.meta_time, self.taken_ms)
     }
 
     /// Returns the id of the full backup that a restore of this one needs, which may be its own.
@@ -61,8 +62,8 @@ pub(super) fn sort(backups: &mut [StoredBackup]) {
     }
 }
 
-/// Checks that the versions and the cluster time put the backups of a cluster in the same order. `backups` is
-/// sorted, oldest first.
+/// Checks that the versions and the meta group's time put the backups of a cluster in the same order.
+/// `backups` is sorted, oldest first.
 ///
 /// # Errors
 /// If they contradict each other. Either can be the wrong one, so it is unknown which backup is the last.
@@ -71,11 +72,11 @@ pub fn check_order(backups: &[StoredBackup], cluster_id: &str) -> Result<(), Unk
     let Some(mut latest) = own.next() else { return Ok(()) };
 
     for backup in own {
-        // Two nodes that take backups at the same moment can read slightly different cluster times.
-        if latest.head.cluster_time_ms.saturating_sub(backup.head.cluster_time_ms) > CLOCK_SKEW_MS_MAX {
+        // Two nodes that take backups at the same moment can read slightly different times of the meta group.
+        if latest.head.meta_time.ms_since(backup.head.meta_time) > CLOCK_SKEW_MS_MAX {
             return Err(UnknownOrder { later: latest.name.clone(), earlier: backup.name.clone() });
         }
-        if backup.head.cluster_time_ms > latest.head.cluster_time_ms {
+        if backup.head.meta_time > latest.head.meta_time {
             latest = backup;
         }
     }
@@ -85,15 +86,15 @@ pub fn check_order(backups: &[StoredBackup], cluster_id: &str) -> Result<(), Unk
 /// Returns whether `taken_ms` of the backup at `index` may come from a wrong clock. That is so if it is in
 /// the future at the Unix time `now_ms`, or contradicts the order of its cluster's backups. `backups` is
 /// sorted, oldest first.
-pub fn has_doubtful_time(backups: &[StoredBackup], index: usize, now_ms: u64) -> bool {
-    let is_future = |head: &BackupHead| head.taken_ms.saturating_sub(now_ms) > BACKUP_AHEAD_MS_MAX;
+pub fn has_doubtful_time(backups: &[StoredBackup], index: usize, now_ms: UnixTime) -> bool {
+    let is_future = |head: &BackupHead| head.taken_ms.ms_since(now_ms) > BACKUP_AHEAD_MS_MAX;
     let head = &backups[index].head;
 
     // A time in the future is known to be the wrong one of a pair, so it casts no doubt on the other.
     let contradicts = |earlier: &BackupHead, later: &BackupHead| {
         earlier.cluster_id == later.cluster_id
             && !is_future(earlier)
-            && earlier.taken_ms.saturating_sub(later.taken_ms) > CLOCK_SKEW_MS_MAX
+            && earlier.taken_ms.ms_since(later.taken_ms) > CLOCK_SKEW_MS_MAX
     };
     is_future(head)
         || backups[..index].iter().any(|earlier| contradicts(&earlier.head, head))
@@ -123,10 +124,10 @@ pub fn expired<'a>(
     let mut longest_ms = 0;
     let mut next_ms = None;
     for StoredBackup { head, .. } in own().rev() {
-        // The cluster time jumps if the cluster starts with a wrong clock, which looks like a long outage.
-        // Neither a jump nor an outage may make the older backups expire, so a long pause between two
+        // The meta group's time jumps if the cluster starts with a wrong clock, which looks like a long
+        // outage. Neither a jump nor an outage may make the older backups expire, so a long pause between two
         // backups counts as one interval of the schedule.
-        let pause_ms = next_ms.map_or(0, |next_ms: u64| next_ms.saturating_sub(head.cluster_time_ms));
+        let pause_ms = next_ms.map_or(0, |next_ms: GroupTime| next_ms.ms_since(head.meta_time));
         let is_regular = pause_ms <= schedule.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS);
         let counted_ms = if is_regular { pause_ms } else { schedule.every_ms };
         age_ms += counted_ms;
@@ -139,7 +140,7 @@ pub fn expired<'a>(
         }
 
         needed.insert(head.full_id());
-        next_ms = Some(head.cluster_time_ms);
+        next_ms = Some(head.meta_time);
     }
 
     Ok(own().filter(|backup| !needed.contains(backup.head.full_id())).collect())
@@ -153,12 +154,12 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     /// Returns a full backup with these times in hours. Its name is its id.
-    fn backup(id: &str, version: u64, cluster_hour: u64, wall_hour: u64) -> StoredBackup {
+    fn backup(id: &str, version: u64, meta_hour: u64, wall_hour: u64) -> StoredBackup {
         let head = BackupHead {
             id: id.into(),
             cluster_id: "c1".into(),
-            taken_ms: wall_hour * HOUR_MS,
-            cluster_time_ms: cluster_hour * HOUR_MS,
+            taken_ms: UnixTime::from_ms(wall_hour * HOUR_MS),
+            meta_time: GroupTime::from_ms(meta_hour * HOUR_MS),
             based_on: None,
             stored_keys: 0,
             namespaces: BTreeMap::new(),
@@ -209,14 +210,14 @@ mod tests {
     #[test]
     fn jump_of_a_clock_deletes_no_more_than_one_interval_does() {
         // Hour 4 is the correct time, and hour 724 is a jump of 30 days.
-        for (cluster_hour, wall_hour) in [(4, 4), (4, 724), (724, 724), (4, 0)] {
+        for (meta_hour, wall_hour) in [(4, 4), (4, 724), (724, 724), (4, 0)] {
             let all = [
                 backup("a", 1, 1, 1),
                 backup("b", 2, 2, 2),
                 backup("c", 3, 3, 3),
-                backup("d", 4, cluster_hour, wall_hour),
+                backup("d", 4, meta_hour, wall_hour),
             ];
-            assert_eq!(deleted(&all, 2), ["a"], "cluster time {cluster_hour}, wall clock {wall_hour}");
+            assert_eq!(deleted(&all, 2), ["a"], "meta time {meta_hour}, wall clock {wall_hour}");
         }
     }
 
@@ -253,17 +254,17 @@ mod tests {
     }
 
     #[test]
-    fn backups_of_a_cluster_are_sorted_by_versions_and_then_by_cluster_time() {
+    fn backups_of_a_cluster_are_sorted_by_versions_and_then_by_meta_time() {
         let mut all = [
             backup("same versions", 3, 11, 5),
             backup("ahead", 2, 12, 700),
-            backup("cluster time resumed earlier", 3, 10, 13),
+            backup("meta time resumed earlier", 3, 10, 13),
             backup("first", 1, 11, 11),
             of_another_cluster("other", 1),
         ];
         sort(&mut all);
         let names = all.map(|backup| backup.name);
-        assert_eq!(names, ["other", "first", "ahead", "cluster time resumed earlier", "same versions"]);
+        assert_eq!(names, ["other", "first", "ahead", "meta time resumed earlier", "same versions"]);
     }
 
     #[test]
@@ -271,7 +272,7 @@ mod tests {
         // The arguments are the wall clock times of four consecutive backups. It is now hour 100.
         let doubtful = |hours: [u64; 4]| {
             let all = hours.map(|hour| backup("", 1, 1, hour));
-            [0, 1, 2, 3].map(|index| has_doubtful_time(&all, index, 100 * HOUR_MS))
+            [0, 1, 2, 3].map(|index| has_doubtful_time(&all, index, UnixTime::from_ms(100 * HOUR_MS)))
         };
         assert_eq!(doubtful([10, 11, 12, 13]), [false; 4]);
         assert_eq!(doubtful([10, 731, 12, 13]), [false, true, false, false]);

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use quorate_config::namespace::NamespaceSettings;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
 pub use history::{UnknownOrder, check_order, expired, has_doubtful_time};
@@ -62,10 +63,13 @@ pub struct BackupHead {
     /// The id of the source cluster.
     pub cluster_id: String,
     /// The point in time of the backup, as Unix time in ms.
-    pub taken_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub taken_ms: UnixTime,
     /// The cluster time of the backup, in ms. Unlike `taken_ms`, it ignores a step of a node's wall clock.
     #[serde(default)]
-    pub cluster_time_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    #[serde(rename = "cluster_time_ms")]
+    pub meta_time: GroupTime,
     /// For an incremental backup, the id of the full backup that contains its unchanged keys. `None` for a
     /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]

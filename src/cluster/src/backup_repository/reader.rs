@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader, Unchanged};
 use quorate_state::map::Entry;
 
@@ -124,8 +125,8 @@ impl OpenBackup {
 
 impl BackupStorage {
     /// Returns the full backup on which a cluster's next incremental backup can be based: its newest full
-    /// backup in `all`, if that was taken at `since_ms` or later, in cluster time (the cluster's replicated
-    /// clock). Verifies all its checksums, because an incremental backup is useless without an intact base.
+    /// backup in `all`, if that was taken at `since_ms` or later, in the meta group's time. Verifies all its
+    /// checksums, because an incremental backup is useless without an intact base.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.
@@ -133,7 +134,7 @@ impl BackupStorage {
         &self,
         all: Vec<StoredBackup>,
         cluster_id: &str,
-        since_ms: u64,
+        since_ms: GroupTime,
     ) -> BackupResult<Option<StoredBackup>> {
         // An unknown order indicates that a data directory was rolled back. A base from before the rollback
         // has other values under the same versions, so it must not be used.
@@ -145,7 +146,7 @@ impl BackupStorage {
         let newest = all
             .into_iter()
             .rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
-        let Some(base) = newest.filter(|base| base.head.cluster_time_ms >= since_ms) else { return Ok(None) };
+        let Some(base) = newest.filter(|base| base.head.meta_time >= since_ms) else { return Ok(None) };
         let mut file = OpenBackup::new(self, &base.name).await?;
         while file.packed_page().await?.is_some() {}
         Ok(Some(base))

@@ -216,7 +216,7 @@ impl BackupStorage {
 }
 
 fn name_of(head: &BackupHead) -> String {
-    let seconds = i64::try_from(head.taken_ms / 1000).unwrap_or_default();
+    let seconds = i64::try_from(head.taken_ms.as_ms() / 1000).unwrap_or_default();
     let time = time::OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let year = time.year();
     let month = u8::from(time.month());

@@ -6,6 +6,7 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::backup::{BackupFrame, BackupKey, BackupWriter, PageWriter};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::{Position, TtlMap};
@@ -31,7 +32,7 @@ impl Source {
     fn apply(&mut self, command: Command) {
         let mut packer = BatchBuilder::new();
         packer.push(&command);
-        self.map.apply(&packer.finish(10, 1_000)).unwrap();
+        self.map.apply(&packer.finish(GroupTime::from_ms(10), UnixTime::from_ms(1_000))).unwrap();
     }
 
     fn set(&mut self, key: u32, value: &str) {
@@ -54,8 +55,8 @@ impl Source {
         let head = BackupHead {
             id: id.into(),
             cluster_id: "c1".into(),
-            taken_ms,
-            cluster_time_ms: taken_ms,
+            taken_ms: UnixTime::from_ms(taken_ms),
+            meta_time: GroupTime::from_ms(taken_ms),
             based_on: since.map(|since| since.id.clone()),
             stored_keys: 0,
             namespaces: BTreeMap::new(),

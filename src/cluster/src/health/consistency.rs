@@ -18,6 +18,7 @@ use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::wall_ms;
 use quorate_runtime::random;
@@ -89,7 +90,7 @@ impl ConsistencyChecks {
                 continue;
             };
             let interval_ms = storage.config().verify_interval;
-            let waited_ms = wall_ms().abs_diff(metadata.consistency.checked_ms.unwrap_or(started_ms));
+            let waited_ms = wall_ms().ms_apart(metadata.consistency.checked_ms.unwrap_or(started_ms));
 
             // The interval has passed, and is not 0, which disables the checks.
             if (1..=waited_ms).contains(&interval_ms)
@@ -200,7 +201,7 @@ fn compare(group: GroupId, index: u64, digests: &BTreeMap<NodeId, Digests>) -> O
 
 /// Records the results of a check. A mismatch stays until its replicas have been compared again, or have left
 /// the group.
-fn record(view: &mut ConsistencyView, results: &BTreeMap<GroupId, Result<Comparison>>, now_ms: u64) {
+fn record(view: &mut ConsistencyView, results: &BTreeMap<GroupId, Result<Comparison>>, now_ms: UnixTime) {
     view.incomplete.clear();
     for (&group, result) in results {
         if !result.as_ref().is_ok_and(|comparison| comparison.missing.is_empty()) {

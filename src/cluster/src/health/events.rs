@@ -24,6 +24,7 @@ use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::wall_ms;
 use quorate_transport::peer::PeerState;
@@ -199,7 +200,7 @@ impl Events {
         Some(Event {
             // Keep the events in order even if the node that reported the last one has a clock that is
             // ahead.
-            at_ms: wall_ms().max(last.map_or(0, |last| last.at_ms + 1)),
+            at_ms: wall_ms().max(last.map_or(UnixTime::ZERO, |last| last.at_ms.plus_ms(1))),
             node: self.storage.id,
             kind: "health".to_owned(),
             text: if reason.is_empty() { format!("{verdict}.") } else { format!("{verdict}: {reason}.") },

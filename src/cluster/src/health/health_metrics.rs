@@ -4,6 +4,7 @@ use quorate_api::health::GroupHealth;
 use quorate_api::types::{
     ConsistencyView, GroupView, Operation, PlacementMode, ReplicaTransfer, Transfer, TransferPhase,
 };
+use quorate_primitives::time::UnixTime;
 use quorate_telemetry::metrics::Scrape;
 
 /// Reports the health and the placement of the groups that this node leads.
@@ -75,5 +76,5 @@ pub(super) fn consistency(view: &ConsistencyView, scrape: &mut Scrape) {
     let help = "Time of the last consistency check, in seconds since the Unix epoch; 0 before the first.";
     scrape
         .gauge("quorate_verify_last_timestamp_seconds", help)
-        .value(view.checked_ms.unwrap_or(0) as f64 / 1e3);
+        .value(view.checked_ms.unwrap_or(UnixTime::ZERO).as_ms() as f64 / 1e3);
 }

@@ -14,6 +14,7 @@ use quorate_api::types::{HistoryView, PeriodView};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, cpu_seconds};
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::clock::wall_ms;
@@ -165,11 +166,11 @@ impl MetricsHistory {
 ///
 /// Periods are aligned to the wall clock so that they end simultaneously on all nodes. The wait lasts at
 /// least half a period, so that a small backward clock step cannot end the same period twice.
-async fn end_of_period() -> u64 {
+async fn end_of_period() -> UnixTime {
     let half_ms = PERIOD_MS / 2;
-    let left_ms = PERIOD_MS + half_ms - (wall_ms() + half_ms) % PERIOD_MS;
+    let left_ms = PERIOD_MS + half_ms - (wall_ms().as_ms() + half_ms) % PERIOD_MS;
     tokio::time::sleep(Duration::from_millis(left_ms)).await;
-    (wall_ms() + half_ms) / PERIOD_MS * PERIOD_MS
+    UnixTime::from_ms((wall_ms().as_ms() + half_ms) / PERIOD_MS * PERIOD_MS)
 }
 
 /// Returns the difference between two samples. Gauges keep their latest value.
@@ -190,20 +191,20 @@ fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
 #[derive(Default)]
 struct Periods {
     /// By node and by the end of the period.
-    nodes: BTreeMap<NodeId, BTreeMap<u64, NodePeriod>>,
+    nodes: BTreeMap<NodeId, BTreeMap<UnixTime, NodePeriod>>,
     /// The end of the latest period for which every peer was queried. Later sums would be incomplete.
-    copied_until_ms: u64,
+    copied_until_ms: UnixTime,
 }
 
 impl Periods {
     /// Adds periods, and drops those that are not within the hour before `now_ms` or the period after it.
-    fn add(&mut self, periods: Vec<NodePeriod>, now_ms: u64) {
+    fn add(&mut self, periods: Vec<NodePeriod>, now_ms: UnixTime) {
         for period in periods {
             self.nodes.entry(period.node).or_default().insert(period.metrics.at_ms, period);
         }
-        let first_ms = now_ms.saturating_sub((HISTORY_PERIODS as u64 - 1) * PERIOD_MS);
+        let first_ms = now_ms.minus_ms((HISTORY_PERIODS as u64 - 1) * PERIOD_MS);
         self.nodes.retain(|_, periods| {
-            periods.retain(|at_ms, _| (first_ms..=now_ms + PERIOD_MS).contains(at_ms));
+            periods.retain(|at_ms, _| (first_ms..=now_ms.plus_ms(PERIOD_MS)).contains(at_ms));
             !periods.is_empty()
         });
     }
@@ -220,7 +221,7 @@ impl Periods {
     fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
         let missing = self.nodes.iter().flat_map(|(node, periods)| {
             let (first_ms, last_ms) = known.get(node).copied().unwrap_or_default();
-            periods.range(last_ms.saturating_add(1)..).chain(periods.range(..first_ms).rev())
+            periods.range(last_ms.plus_ms(1)..).chain(periods.range(..first_ms).rev())
         });
         let mut replicas = 0;
         let fitting = missing.map(|(_, period)| period).take(HISTORY_PERIODS).take_while(|period| {
@@ -233,7 +234,7 @@ impl Periods {
     /// Sums each period over all nodes, or takes those of `only`, oldest first.
     fn sums(&self, only: Option<NodeId>) -> Vec<PeriodView> {
         let nodes = self.nodes.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
-        let mut by_time: BTreeMap<u64, Vec<&NodePeriod>> = BTreeMap::new();
+        let mut by_time: BTreeMap<UnixTime, Vec<&NodePeriod>> = BTreeMap::new();
         for (at_ms, period) in nodes.flat_map(|(_, periods)| periods.range(..=self.copied_until_ms)) {
             by_time.entry(*at_ms).or_default().push(period);
         }
@@ -241,7 +242,7 @@ impl Periods {
     }
 }
 
-fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
+fn sum(at_ms: UnixTime, periods: &[&NodePeriod]) -> PeriodView {
     let [keys, evicted, expired] = key_counts(periods);
     let mut sum = PeriodView { at_ms, keys, evicted, expired, ..PeriodView::default() };
     for metrics in periods.iter().map(|period| &period.metrics) {
@@ -277,7 +278,13 @@ mod tests {
     use super::*;
 
     fn period(at_ms: u64, count: u64) -> PeriodView {
-        PeriodView { at_ms, http: count, keys: count, latency: vec![count, 1], ..PeriodView::default() }
+        PeriodView {
+            at_ms: UnixTime::from_ms(at_ms),
+            http: count,
+            keys: count,
+            latency: vec![count, 1],
+            ..PeriodView::default()
+        }
     }
 
     /// Records period `number` with one request and 100 keys in each of three groups. Node N leads group N.
@@ -285,7 +292,7 @@ mod tests {
         let at_ms = number * PERIOD_MS;
         let replicas =
             (1..=3).map(|group: GroupId| (group, NodeId::from(group) == node, [100, 0, 0])).collect();
-        periods.add(vec![NodePeriod { node, metrics: period(at_ms, 1), replicas }], at_ms);
+        periods.add(vec![NodePeriod { node, metrics: period(at_ms, 1), replicas }], UnixTime::from_ms(at_ms));
     }
 
     fn recorded(node: NodeId, last: u64) -> Periods {
@@ -300,8 +307,8 @@ mod tests {
     fn copy(to: &mut Periods, from: &Periods, number: u64) -> usize {
         let missing = from.missing_from(&to.known());
         let count = missing.len();
-        to.add(missing, number * PERIOD_MS);
-        to.copied_until_ms = number * PERIOD_MS;
+        to.add(missing, UnixTime::from_ms(number * PERIOD_MS));
+        to.copied_until_ms = UnixTime::from_ms(number * PERIOD_MS);
         count
     }
 
@@ -364,7 +371,7 @@ mod tests {
         };
         let mut first = Periods::default();
         let mut joined = Periods::default();
-        first.add((1..=3).map(large).collect(), 3 * PERIOD_MS);
+        first.add((1..=3).map(large).collect(), UnixTime::from_ms(3 * PERIOD_MS));
         assert_eq!([(); 3].map(|()| copy(&mut joined, &first, 3)), [2, 1, 0]);
     }
 

@@ -21,6 +21,7 @@ use quorate_node::requests::Requests;
 use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_telemetry::metrics::Scrape;
@@ -625,7 +626,7 @@ impl Status {
 
     fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
         let ago = self.storage.transport.last_contact(node);
-        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
+        let contact_ms = ago.map_or(UnixTime::ZERO, |ago| clock::wall_ms().minus_ms(ago.as_millis() as u64));
         Some(PeerHealth { state: self.storage.transport.health(node)?.state, contact_ms })
     }
 
@@ -700,7 +701,7 @@ pub struct PeerHealth {
     /// The state of the node.
     pub state: PeerState,
     /// When this node last received anything from the peer, as Unix time in ms, or 0 if never.
-    pub contact_ms: u64,
+    pub contact_ms: UnixTime,
 }
 
 /// A range of slots that belong to one group.

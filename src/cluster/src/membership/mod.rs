@@ -634,7 +634,7 @@ fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeI
 fn abandoned_learner(metadata: &ClusterMetadata, group: &Group) -> Option<NodeId> {
     let named = metadata.groups.get(&group.id()).filter(|_| !metadata.is_adding_replica(group.id()))?;
     let is_recent = |operation: &Operation| {
-        u128::from(wall_ms().abs_diff(operation.updated_ms)) < OPERATION_ABANDONED.as_millis()
+        u128::from(wall_ms().ms_apart(operation.updated_ms)) < OPERATION_ABANDONED.as_millis()
     };
     group.status().summary().learners.into_iter().find(|&node| {
         let is_own =

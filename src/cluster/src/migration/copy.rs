@@ -28,6 +28,7 @@ use quorate_node::requests::Requests;
 use quorate_node::writes::DecidedTxn;
 use quorate_primitives::key::Key;
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, blocking};
 use quorate_runtime::random;
 use quorate_state::command::{
@@ -67,7 +68,7 @@ struct Destination<'a> {
     /// How far the destination's clock is ahead of the source's, in ms.
     ahead_ms: i64,
     /// A group time that the destination has reached, in ms.
-    time_ms: u64,
+    time_ms: GroupTime,
     sent: SentCollections,
 }
 
@@ -232,7 +233,7 @@ impl<'a> Destination<'a> {
             group,
             id,
             ahead_ms: 0,
-            time_ms: 0,
+            time_ms: GroupTime::ZERO,
             sent: SentCollections::new(copier.requests.router.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
@@ -259,7 +260,7 @@ impl<'a> Destination<'a> {
             self.apply(Command::CopySlots(nothing)).await.map_err(nothing_written)?;
             if sent_at.elapsed() < shortest {
                 shortest = sent_at.elapsed();
-                self.ahead_ms = self.time_ms.wrapping_sub(owner.now_ms()) as i64 - 1;
+                self.ahead_ms = self.time_ms.ms_ahead_of(owner.now_ms()) - 1;
             }
             if shortest <= CLOCKS_COMPARED_WITHIN {
                 break;
@@ -275,7 +276,7 @@ impl<'a> Destination<'a> {
     }
 
     /// Applies a one-command batch at the destination. Returns the reply and the group time.
-    async fn apply_batch(&self, batch: Batch) -> Result<(Reply, u64)> {
+    async fn apply_batch(&self, batch: Batch) -> Result<(Reply, GroupTime)> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let mut response = self.copier.requests.writer.write_group(self.group, batch, deadline).await?;
         match response.replies.pop() {
@@ -287,18 +288,18 @@ impl<'a> Destination<'a> {
 
     /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks that the
     /// large values among them needed.
-    async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: u64) -> Result<u64> {
+    async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: GroupTime) -> Result<u64> {
         let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
         self.sent.forget(&keys);
         let chunks = split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let times = try_join_all(chunks.into_iter().map(|keys| self.send(encoded(self.id, keys)))).await?;
-        self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
+        self.time_ms = times.into_iter().fold(self.time_ms, GroupTime::max);
         self.copy_large(&large, Some(now_ms)).await
     }
 
     /// Sends keys with large values, a few at a time. `now_ms` is the source's time, or `None` in the
     /// cut-over. Returns the number of chunks.
-    async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<u64>) -> Result<u64> {
+    async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<GroupTime>) -> Result<u64> {
         let mut total = 0;
         for some in keys.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
             let mut sends = Vec::with_capacity(some.len());
@@ -320,7 +321,7 @@ impl<'a> Destination<'a> {
 
     /// Uploads a large value in chunks (stages it), and then sends its key with a reference to the upload.
     /// Returns the number of chunks and the destination's group time.
-    async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
+    async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<GroupTime>) -> Result<(u64, GroupTime)> {
         let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
         // The expiry times of a hash's fields travel in its chunks.
         entry.content.shift_field_expiry_times(self.ahead_ms);
@@ -345,13 +346,13 @@ impl<'a> Destination<'a> {
     }
 
     /// Sends one chunk and returns the destination's group time.
-    async fn send(&self, chunk: Batch) -> Result<u64> {
+    async fn send(&self, chunk: Batch) -> Result<GroupTime> {
         Ok(self.apply_batch(chunk).await.map_err(nothing_written)?.1)
     }
 
     /// Sends the keys of the slots, except those with large values, which it returns with the destination's
     /// group time. Reading and sending are pipelined, so that CPU and disk work concurrently.
-    async fn copy_all(&self, followed: &MigrationSource) -> Result<(u64, Vec<Key>)> {
+    async fn copy_all(&self, followed: &MigrationSource) -> Result<(GroupTime, Vec<Key>)> {
         let mut large = Vec::new();
         let read = |rest| self.read(followed, rest);
         let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());

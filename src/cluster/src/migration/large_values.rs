@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quorate_node::storage::{Frozen, FrozenView, FrozenViews, Purpose, Storage};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, mutant};
 use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Content, StageStart};
@@ -65,14 +66,14 @@ impl SentCollections {
         &self,
         key: &Key,
         entry: &mut Entry,
-        now_ms: Option<u64>,
+        now_ms: Option<GroupTime>,
     ) -> (StageStart, ValueWriter) {
         let value = Value::of(entry);
         let base = self.sent.lock().remove(key);
         let base = base.and_then(|base| Some((self.storage.views.take(base.view)?, base.version)));
         if matches!(value.content, Content::Collection(_)) {
-            let is_near = |expiry_time: &mut u64| {
-                now_ms.is_some_and(|now_ms| expiry_time.saturating_sub(now_ms) < MIGRATION_SHORT_TTL_MS)
+            let is_near = |expiry_time: &mut GroupTime| {
+                now_ms.is_some_and(|now_ms| expiry_time.ms_since(now_ms) < MIGRATION_SHORT_TTL_MS)
             };
             let lacks_expiry_time = entry.expiry_time.take_if(is_near).is_some();
             let view = FrozenViews::new_id();

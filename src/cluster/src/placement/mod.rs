@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::types::MoveKind;
 use quorate_primitives::limits::REPLICAS_MAX;
+use quorate_primitives::time::BootTime;
 use quorate_primitives::{GroupId, NodeId};
 
 use crate::limits::{
@@ -470,17 +471,17 @@ fn evenness(from: u64, to: u64, weight: u64) -> Reverse<u64> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Uptime {
     is_up: bool,
-    since_ms: u64,
-    failures_ms: Vec<u64>,
+    since_ms: BootTime,
+    failures_ms: Vec<BootTime>,
 }
 
 impl Uptime {
-    pub(crate) fn new(is_up: bool, now_ms: u64) -> Self {
+    pub(crate) fn new(is_up: bool, now_ms: BootTime) -> Self {
         Self { is_up, since_ms: now_ms, failures_ms: Vec::new() }
     }
 
-    pub(crate) fn record(&mut self, is_up: bool, now_ms: u64) {
-        self.failures_ms.retain(|fell_ms| fell_ms + (FLAP_WINDOW.as_millis() as u64) > now_ms);
+    pub(crate) fn record(&mut self, is_up: bool, now_ms: BootTime) {
+        self.failures_ms.retain(|fell_ms| fell_ms.plus_ms(FLAP_WINDOW.as_millis() as u64) > now_ms);
         if is_up != self.is_up {
             self.is_up = is_up;
             self.since_ms = now_ms;
@@ -494,19 +495,19 @@ impl Uptime {
 
     /// Returns whether the node has been up long enough to get replicas. A node that went down often has to
     /// stay up for longer.
-    pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_settled(&self, now_ms: BootTime) -> bool {
         // The exponent is capped so that the power cannot overflow.
         let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);
-        self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
+        self.is_up && now_ms.ms_since(self.since_ms) >= settled_after.as_millis() as u64
     }
 
     /// Returns the time since the node came up or went down.
-    pub(crate) fn steady_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.since_ms)
+    pub(crate) fn steady_ms(&self, now_ms: BootTime) -> u64 {
+        now_ms.ms_since(self.since_ms)
     }
 
-    pub(crate) fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
-        !self.is_up && now_ms.saturating_sub(self.since_ms) >= replace_after_ms
+    pub(crate) fn is_lost(&self, now_ms: BootTime, replace_after_ms: u64) -> bool {
+        !self.is_up && now_ms.ms_since(self.since_ms) >= replace_after_ms
     }
 }

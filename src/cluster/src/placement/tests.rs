@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use quorate_node::metadata::BootstrapPlan;
 use quorate_node::metadata::testing::bootstrap;
+use quorate_primitives::time::BootTime;
 
 use super::*;
 use crate::limits::JOIN_WINDOW_MS;
@@ -218,20 +219,23 @@ fn leaders_spread_between_nodes_that_share_no_group() {
 #[test]
 fn flapping_node_takes_longer_to_settle() {
     let minute = 60_000;
-    let mut node = Uptime::new(true, 0);
+    let mut node = Uptime::new(true, BootTime::ZERO);
     let mut steady = Vec::new();
     let mut was_steady = false;
     for now_ms in (0..10 * minute).step_by(1000) {
         // The node is up and down for 8 s each. It must be up for 4 s to count as settled, but for 16 s or
         // more from its second failure on.
-        node.record(now_ms / 8000 % 2 == 0, now_ms);
-        let is_steady = node.is_settled(now_ms);
+        node.record(now_ms / 8000 % 2 == 0, BootTime::from_ms(now_ms));
+        let is_steady = node.is_settled(BootTime::from_ms(now_ms));
         steady.extend((is_steady && !was_steady).then_some(now_ms));
         was_steady = is_steady;
     }
     assert_eq!(steady.len(), 2, "at the start, and once after its first fall: {steady:?}");
-    node.record(false, 10 * minute);
-    assert!(!node.is_lost(14 * minute, 5 * minute) && node.is_lost(15 * minute, 5 * minute));
+    node.record(false, BootTime::from_ms(10 * minute));
+    assert!(
+        !node.is_lost(BootTime::from_ms(14 * minute), 5 * minute)
+            && node.is_lost(BootTime::from_ms(15 * minute), 5 * minute)
+    );
 }
 
 proptest! {

@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use quorate_api::health::named;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId, mutant};
 use quorate_state::command::SkipVersions;
 use quorate_state::map::{SlotSet, SlotSpan};
@@ -53,7 +54,7 @@ pub struct GroupPlan {
     /// empty.
     pub last_index: Option<u64>,
     /// When its last commands were proposed, in ms since the Unix epoch, if that is known.
-    pub written_ms: Option<u64>,
+    pub written_ms: Option<UnixTime>,
     /// The slots that continue from a surviving copy and lose the group's later writes, as ranges.
     pub rolled_back_slots: Vec<SlotSpan>,
     /// The new voters.

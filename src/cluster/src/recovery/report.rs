@@ -9,6 +9,7 @@ use quorate_group::LogFloor;
 use quorate_node::catalog::store::metadata_in;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::random;
 use quorate_state::map::TtlMap;
@@ -44,7 +45,7 @@ pub(super) struct ReplicaReport {
     /// The id of the replica's last entry.
     pub(super) last: LogFloor,
     /// When the last commands were proposed, in ms since the Unix epoch.
-    pub(super) written_ms: Option<u64>,
+    pub(super) written_ms: Option<UnixTime>,
     /// One set, or two during joint consensus.
     pub(super) voters: Vec<BTreeSet<NodeId>>,
     /// Whether the replica does not vote, because it has diverged from its group, or has yet to regain the
@@ -142,7 +143,7 @@ impl OfflineNode {
     async fn describe(&self, group: GroupId, end: ReplicaEnd, map: &TtlMap) -> anyhow::Result<ReplicaReport> {
         let last = LogFloor::from(end.last);
         let mut locked_keys = BTreeMap::new();
-        for (id, _) in map.txns().prepared_by(u64::MAX) {
+        for (id, _) in map.txns().prepared_by(GroupTime::MAX) {
             let names = map
                 .txns()
                 .keys_of(id)

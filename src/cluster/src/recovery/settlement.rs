@@ -13,6 +13,7 @@ use std::num::ParseIntError;
 use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::PendingRecovery;
 use quorate_primitives::GroupId;
+use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_state::command::{AcquireSlots, AssignSlots, Command, Finish, Forget, SkipVersions, TxnId};
 use quorate_state::map::{NamespaceTable, OverdueTxn, SlotSet, TtlMap};
 use serde::{Deserialize, Serialize};
@@ -152,12 +153,12 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
             let acquire = AcquireSlots {
                 id,
                 // This start time is never rejected as too old.
-                start_ms: u64::MAX,
+                start_ms: GroupTime::MAX,
                 from: group,
                 slots,
                 version: recovery.version_floor,
                 namespace_epoch: state.namespaces.epochs.latest(),
-                expired_requests_until_ms: 0,
+                expired_requests_until_ms: ClusterTime::ZERO,
                 removed: Vec::new(),
                 keys: Vec::new(),
             };

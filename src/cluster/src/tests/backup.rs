@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use quorate_api::error::ErrorKind;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, ImportChunk, PageReader};
 use quorate_state::command::{Command, Content, Txn, TxnId};
 use quorate_state::map::{CopiedKey, Entry};
@@ -76,8 +77,8 @@ async fn imported_value_is_invisible_until_its_last_chunk() {
         content: Content::Octets,
         version: 1,
         expiry_time: None,
-        created_ms: 0,
-        modified_ms: 0,
+        created_ms: GroupTime::ZERO,
+        modified_ms: GroupTime::ZERO,
     };
     let key = CopiedKey { key: Key::new(0, b"large").unwrap(), entry: Some(entry), is_lock: false };
     let chunks: Vec<ImportChunk> = ImportChunk::split(TxnId(1), key, 100).collect();

@@ -36,7 +36,8 @@ async fn follower_never_returns_a_key_after_its_expiry_time() {
         expiring.expiry = Expiry::AfterMs(20);
         let written = write(follower, Command::Set(expiring)).await.unwrap();
         let leader = cluster.at(cluster.leader(1).await);
-        until("the expiry time has passed", || leader.storage().time_of(1) > written.time_ms + 20).await;
+        until("the expiry time has passed", || leader.storage().time_of(1) > written.time_ms.plus_ms(20))
+            .await;
         assert_value(follower, &name, None).await;
     }
 }

@@ -7,6 +7,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded};
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Rejection, Replies, Reply, put_replies};
 
 use super::fakes::*;
@@ -15,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const REFUSED: Reply = Reply::Rejected(Rejection::NotOwner);
 
 fn replied(replies: &[Reply]) -> Replies {
-    Replies { time_ms: 5, replies: replies.to_vec() }
+    Replies { time_ms: GroupTime::from_ms(5), replies: replies.to_vec() }
 }
 
 fn written(outcome: &Forwarded<Replies>) -> Option<Bytes> {

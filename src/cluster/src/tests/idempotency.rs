@@ -110,14 +110,14 @@ async fn meta_group_logs_the_cluster_time_once_a_stated_time_has_passed() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     let now_ms = node.cluster_time_ms().unwrap();
-    let valid_until_ms = now_ms + 3 * CLUSTER_TIME_LAG_MS_MAX;
+    let valid_until_ms = now_ms.plus_ms(3 * CLUSTER_TIME_LAG_MS_MAX);
 
     let key = IdempotencyKey { name: "a".into(), valid_until_ms: Some(valid_until_ms), ..Default::default() };
     assert!(node.write_idempotent(incr("k", 1), None, &key, within(LONG)).await.unwrap().is_stored);
 
     let meta = node.storage().replicas.get(META_GROUP).unwrap();
     let deadline = within(LONG);
-    while meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX < valid_until_ms {
+    while meta.map().read().time_ms().as_ms() + CLUSTER_TIME_LAG_MS_MAX < valid_until_ms.as_ms() {
         assert!(Instant::now() < deadline, "the meta group has logged no entry");
         sleep(Duration::from_millis(20)).await;
     }

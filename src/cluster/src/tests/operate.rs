@@ -2,6 +2,7 @@
 
 use quorate_api::health::HealthState;
 use quorate_api::types::{ConsistencyView, OperationState};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::BatchBuilder;
 
 use super::fakes::{key, within};
@@ -32,7 +33,16 @@ async fn consistency_check_names_the_node_and_the_slot_of_a_divergence() {
     let group = cluster.at(3).group_of(&key("7")).unwrap();
     let mut stray = BatchBuilder::new();
     stray.push(&set("7", "other"));
-    cluster.at(3).storage().replicas.get(group).unwrap().map().write().apply(&stray.finish(0, 0)).unwrap();
+    cluster
+        .at(3)
+        .storage()
+        .replicas
+        .get(group)
+        .unwrap()
+        .map()
+        .write()
+        .apply(&stray.finish(GroupTime::ZERO, UnixTime::ZERO))
+        .unwrap();
     let found = verify(cluster.at(2)).await.mismatches;
     let named: Vec<_> = found.iter().map(|found| (found.group, &found.nodes[..], &found.slots[..])).collect();
     assert_eq!(named, [(group, &[3][..], &[key("7").slot()][..])]);

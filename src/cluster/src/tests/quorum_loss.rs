@@ -9,6 +9,7 @@ use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;
 use quorate_node::storage::{IdentityFile, PendingRecovery};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Prepare, Txn, TxnId};
 use tokio::time::{sleep, timeout};
@@ -131,7 +132,7 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     cluster.stop(3).await;
     let node = cluster.at(5);
     let lock = Prepare::lock(TxnId(7), Txn::new(Vec::new(), vec![set(&locked, "new")]));
-    let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: u64::MAX, ..lock });
+    let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: GroupTime::MAX, ..lock });
     node.requests().writer.write_group(2, Batch::new(&[prepare]), within(LONG)).await.unwrap();
     until("group 1 is down", || [2, 4, 5].iter().all(|&id| cluster.at(id).requests().router.is_down(1)))
         .await;

@@ -9,6 +9,7 @@ use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Rejection, Replies, Reply, Txn, put_replies};
 use quorate_state::map::{Lookup, Revision, ValuePart};
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
@@ -26,7 +27,7 @@ fn written(outcome: &Forwarded<Replies>) -> Option<Bytes> {
 }
 
 fn done() -> Replies {
-    Replies { time_ms: 5, replies: vec![Reply::Done] }
+    Replies { time_ms: GroupTime::from_ms(5), replies: vec![Reply::Done] }
 }
 
 async fn write(single: &SingleNode) -> Result<Replies> {
@@ -44,7 +45,7 @@ async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Res
     let single = SingleNode::start().await;
     let respond = move |call| match call {
         1 => first.clone(),
-        2 => written(&Ok(Replies { time_ms: 6, replies: vec![recovery.clone()] })),
+        2 => written(&Ok(Replies { time_ms: GroupTime::from_ms(6), replies: vec![recovery.clone()] })),
         _ => written(&Ok(done())),
     };
     let leader = FakePeer::start(2, rpc::WRITE, respond).await;
@@ -65,7 +66,7 @@ fn lost_responses() -> [Option<Bytes>; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn applied_write_gets_its_stored_reply_and_is_not_sent_again() {
-    let stored = Replies { time_ms: 4, replies: vec![Reply::Length(1)] };
+    let stored = Replies { time_ms: GroupTime::from_ms(4), replies: vec![Reply::Length(1)] };
     let mut encoded = Vec::new();
     put_replies(&mut encoded, &stored);
     for lost in lost_responses() {
@@ -205,7 +206,7 @@ async fn read_with_lost_response_is_retried() {
     let single = SingleNode::start().await;
     let reading = QueryResult {
         epochs: Default::default(),
-        time_ms: 9,
+        time_ms: GroupTime::from_ms(9),
         revision: Revision(1),
         last_commit: Revision(0),
         output: QueryOutput::Keys(vec![Lookup::Miss]),

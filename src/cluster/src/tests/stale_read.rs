@@ -6,6 +6,7 @@ use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_node::rpc;
 use quorate_node::rpc::{GroupRead, GroupResponse};
+use quorate_primitives::time::GroupTime;
 use quorate_state::map::{Lookup, Revision, ValuePart};
 
 use super::fakes::*;
@@ -18,7 +19,7 @@ fn state(version: u64) -> GroupResponse {
     GroupResponse {
         reading: QueryResult {
             epochs: Default::default(),
-            time_ms: 9,
+            time_ms: GroupTime::from_ms(9),
             revision: Revision(version),
             last_commit: Revision(0),
             output: findings,

@@ -7,6 +7,7 @@ use quorate_group::Batch;
 use quorate_node::Read;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_state::command::{
     Abort, AcquireSlots, Branch, Command, Condition, CopySlots, Finish, Get, Incr, Prepare, Rejection,
     ReleaseSlots, Rename, Reply, Txn, TxnId,
@@ -369,11 +370,11 @@ async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
     let acquire = AcquireSlots {
         namespace_epoch: 1,
         id,
-        start_ms: u64::MAX,
+        start_ms: GroupTime::MAX,
         from: 1,
         slots,
         version: 0,
-        expired_requests_until_ms: 0,
+        expired_requests_until_ms: ClusterTime::ZERO,
         removed: Vec::new(),
         keys: Vec::new(),
     };

@@ -6,6 +6,7 @@ use quorate_group::Batch;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_node::{WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_primitives::GroupId;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Prepare, Reply, Txn, TxnId};
 use tokio::time::{Instant, timeout};
 
@@ -75,7 +76,7 @@ async fn watch_of_one_key_needs_only_its_group() {
 
     // This transaction on another key of the group stays undecided.
     let lock = Prepare::lock(TxnId(7), Txn::new(Vec::new(), vec![set(&locked, "new")]));
-    let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: u64::MAX, ..lock });
+    let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: GroupTime::MAX, ..lock });
     node.requests().writer.write_group(2, Batch::new(&[prepare]), within(LONG)).await.unwrap();
     let mut beside_lock = watch(cluster.at(4), Some(&name), None).await;
     put(node, &name, 1).await;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::Victim;
 use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 
@@ -62,31 +63,29 @@ impl BloomFilter {
 struct NamespaceReads {
     idle_ms: u64,
     /// The group time since which all reads have been recorded, in ms.
-    since_ms: u64,
+    since_ms: GroupTime,
     /// When the newest filter was started.
-    rotated_ms: u64,
+    rotated_ms: GroupTime,
     /// The Bloom filters of the keys that were read, newest first.
     tables: VecDeque<Arc<BloomFilter>>,
 }
 
 impl NamespaceReads {
-    fn new(idle_ms: u64, now_ms: u64) -> Self {
-        Self { idle_ms, since_ms: now_ms, rotated_ms: 0, tables: VecDeque::new() }
+    fn new(idle_ms: u64, now_ms: GroupTime) -> Self {
+        Self { idle_ms, since_ms: now_ms, rotated_ms: GroupTime::ZERO, tables: VecDeque::new() }
     }
 
     /// Starts a new Bloom filter once the current one has covered a quarter of the idle timeout.
-    fn rotate(&mut self, now_ms: u64, keys: u64) {
-        if self.tables.is_empty()
-            || now_ms.saturating_sub(self.rotated_ms) >= self.idle_ms / (TABLES as u64 - 1)
-        {
+    fn rotate(&mut self, now_ms: GroupTime, keys: u64) {
+        if self.tables.is_empty() || now_ms.ms_since(self.rotated_ms) >= self.idle_ms / (TABLES as u64 - 1) {
             self.tables.push_front(Arc::new(BloomFilter::for_keys(keys)));
             self.tables.truncate(TABLES);
             self.rotated_ms = now_ms;
         }
     }
 
-    fn is_idle(&self, one: &EvictionCandidate, now_ms: u64) -> bool {
-        let is_old = one.modified_ms.max(self.since_ms) + self.idle_ms <= now_ms;
+    fn is_idle(&self, one: &EvictionCandidate, now_ms: GroupTime) -> bool {
+        let is_old = one.modified_ms.max(self.since_ms).plus_ms(self.idle_ms) <= now_ms;
         // A client's distributed lock (a key that was set with `NX` and a TTL) never counts as idle: it is
         // never read, but its owner still relies on it.
         is_old && !one.is_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
@@ -114,7 +113,7 @@ impl IdleReads {
         &self,
         idle_ms: &BTreeMap<NamespaceId, u64>,
         map: &TtlMap,
-        now_ms: u64,
+        now_ms: GroupTime,
         leads: bool,
     ) -> bool {
         let mut namespaces = self.namespaces.write();
@@ -159,7 +158,7 @@ impl IdleReads {
         self.report.lock().extend(report.keys().map(|namespace| (*namespace, None)));
     }
 
-    pub(crate) fn record_remote(&self, report: ReadReport, now_ms: u64) {
+    pub(crate) fn record_remote(&self, report: ReadReport, now_ms: GroupTime) {
         for (namespace, positions) in report {
             match positions {
                 Some(positions) => {
@@ -179,7 +178,7 @@ impl IdleReads {
     }
 
     /// Scans the next range of keys and returns the idle ones. The next scan resumes after that range.
-    pub(super) fn idle_keys(&self, map: &TtlMap, now_ms: u64) -> Vec<Victim> {
+    pub(super) fn idle_keys(&self, map: &TtlMap, now_ms: GroupTime) -> Vec<Victim> {
         let namespaces = self.namespaces.read();
         let mut next = self.next.lock();
         let mut victims = Vec::new();
@@ -221,7 +220,7 @@ mod tests {
 
         // This replica is a follower, and namespace 7 has an idle timeout. In a report, `None` stands for
         // all keys.
-        reads.refresh(&BTreeMap::from([(7, 1_000)]), &TtlMap::owning_all(), 0, false);
+        reads.refresh(&BTreeMap::from([(7, 1_000)]), &TtlMap::owning_all(), GroupTime::ZERO, false);
         let position = Position::within(1, 1);
         reads.record(7, position);
         let report = reads.take_report();
@@ -247,18 +246,25 @@ mod tests {
         // The idle timeout is 1,000 ms, and one key is read at 500 ms. `gone_ms` is when each key first
         // counts as idle. Reads are recorded per quarter of the timeout, so the read may protect its key
         // 250 ms longer.
-        let mut reads = NamespaceReads::new(1_000, 0);
+        let mut reads = NamespaceReads::new(1_000, GroupTime::ZERO);
         let gone_ms = [read, unread].map(|_| None);
         let gone_ms = (0..3_000).step_by(50).fold(gone_ms, |[read_ms, unread_ms], now_ms| {
-            reads.rotate(now_ms, 10);
+            reads.rotate(GroupTime::from_ms(now_ms), 10);
             if now_ms == 500 {
                 reads.tables[0].add(read);
             }
-            let gone = |position| reads.is_idle(&resident(position, 0), now_ms).then_some(now_ms);
+            let gone = |position| {
+                reads
+                    .is_idle(&resident(position, GroupTime::ZERO), GroupTime::from_ms(now_ms))
+                    .then_some(now_ms)
+            };
             [read_ms.or(gone(read)), unread_ms.or(gone(unread))]
         });
         assert_eq!(gone_ms[1], Some(1_000));
         assert!((1_500..=1_750).contains(&gone_ms[0].unwrap()), "{gone_ms:?}");
-        assert!(!reads.is_idle(&resident(unread, 2_500), 3_000), "it was written");
+        assert!(
+            !reads.is_idle(&resident(unread, GroupTime::from_ms(2_500)), GroupTime::from_ms(3_000)),
+            "it was written"
+        );
     }
 }

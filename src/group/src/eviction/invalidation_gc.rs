@@ -10,6 +10,7 @@
 //! A *version* counts the changes to the group's map, and so orders invalidations and fill leases.
 
 use parking_lot::Mutex;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Evict, PurgeInvalidations};
 use quorate_state::map::{InvalidatedKeys, Position, TtlMap};
 use tokio::time::Instant;
@@ -108,9 +109,9 @@ impl Sweep {
 
         // The scan also evicts the fill leases that were granted before this time. 0 selects none.
         let leases_before_ms = if map.invalidations().is_half_full() {
-            map.time_ms().saturating_sub(OLD_FILL_LEASE_MS)
+            map.time_ms().minus_ms(OLD_FILL_LEASE_MS)
         } else {
-            0
+            GroupTime::ZERO
         };
         let InvalidatedKeys { victims, oldest_fill_token, next } =
             map.view().invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH, leases_before_ms);
@@ -145,6 +146,7 @@ mod tests {
     use bytes::Bytes;
     use quorate_primitives::key::Key;
     use quorate_primitives::limits::INVALIDATIONS_MAX;
+    use quorate_primitives::time::UnixTime;
     use quorate_state::command::{
         AcquireLock, BatchBuilder, CommandBatch, Condition, Content, Expiry, ImportInvalidations, Invalidate,
         Invalidation, Set,
@@ -162,7 +164,7 @@ mod tests {
         for command in commands {
             packer.push(command);
         }
-        packer.finish(time_ms, 1)
+        packer.finish(GroupTime::from_ms(time_ms), UnixTime::from_ms(1))
     }
 
     #[test]

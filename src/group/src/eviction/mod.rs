@@ -36,6 +36,7 @@ use policy::{EvictionContext, choose};
 use quorate_config::namespace::{EvictionPolicy, NamespaceCatalog, ReplicationMode};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, FILL_LEASES, NamespaceId};
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Evict};
 use quorate_state::map::{EvictionCandidate, NamespaceTable, Position, TtlMap, Usage};
 use tokio::time::Instant;
@@ -415,7 +416,7 @@ impl Evictor {
 
     /// Scans the next range of keys and returns a command that evicts the idle ones, if any. Only the leader
     /// scans.
-    pub(crate) fn evict_idle(&self, map: &TtlMap, now_ms: u64, leads: bool) -> Option<Command> {
+    pub(crate) fn evict_idle(&self, map: &TtlMap, now_ms: GroupTime, leads: bool) -> Option<Command> {
         let has_idle = self.idle.refresh(&self.idle_timeouts(map), map, now_ms, leads);
         self.has_idle.store(has_idle, Ordering::Relaxed);
         let victims = if has_idle && leads { self.idle.idle_keys(map, now_ms) } else { Vec::new() };

@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use quorate_config::namespace::EvictionPolicy;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::Victim;
 use quorate_state::map::EvictionCandidate;
 
@@ -161,7 +162,7 @@ fn rank(
             let reads = u64::from(stats.reads) >> halvings;
             reads << LFU_TIME_BITS | ((1_u64 << LFU_TIME_BITS) - 1).saturating_sub(stats.unused_for)
         }
-        EvictionPolicy::VolatileTtl => resident.expiry_time.unwrap_or(u64::MAX),
+        EvictionPolicy::VolatileTtl => resident.expiry_time.map_or(u64::MAX, GroupTime::as_ms),
         EvictionPolicy::None => unreachable!("no key is sampled under a policy that does not evict"),
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_config::namespace::NamespaceSettings;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{
     BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, SetNamespaces, Txn, TxnId,
 };
@@ -87,7 +88,7 @@ impl Cache {
             packer.push(command);
         }
         self.time_ms += 1;
-        self.map.apply(&packer.finish(self.time_ms, 0)).unwrap();
+        self.map.apply(&packer.finish(GroupTime::from_ms(self.time_ms), UnixTime::ZERO)).unwrap();
         self.evictor.check_quotas(&self.map);
     }
 

@@ -14,6 +14,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
 use quorate_primitives::NodeId;
+use quorate_primitives::time::GroupTime;
 use quorate_transport::peer::Transport;
 use raft_store::SharedMap;
 use raft_store::types::{LeaderId, StoredMembership, TypeConfig, Vote};
@@ -87,7 +88,7 @@ impl Leadership {
     }
 
     /// Returns the leader's clock as this replica estimates it, in ms.
-    pub(crate) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> GroupTime {
         self.applied.clock.now_ms()
     }
 

@@ -488,7 +488,7 @@ impl BatchWorker {
     async fn ready_leadership(&mut self) -> Result<LeaderId, NotLeader> {
         let leader = self.leadership.established().await?;
         if self.ready_leader != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
-            let last_write_ms = self.leadership.map.read().wall_ms();
+            let last_write_ms = self.leadership.map.read().wall_ms().as_ms();
             self.commit_alone(leader, &Command::SkipVersions(SkipVersions))
                 .await
                 .map_err(|_| NotLeader(None))?;
@@ -723,7 +723,7 @@ pub(crate) fn send_results(outcome: ProposeResult, waiters: Waiters) {
                 let own = Replies { time_ms, replies: replies.by_ref().take(count).collect() };
                 assert_eq!(own.replies.len(), count, "invariant 11: each command gets its own reply");
                 if !span.is_none() {
-                    span.in_scope(|| tracing::debug!(target: TARGET, time_ms, "apply"));
+                    span.in_scope(|| tracing::debug!(target: TARGET, time_ms = time_ms.as_ms(), "apply"));
                 }
                 let _ = reply.send((Ok(own), queued));
             }

@@ -98,6 +98,7 @@ mod tests {
     use std::time::Duration;
 
     use quorate_primitives::key::Key;
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::{Command, Condition, Delete};
     use tokio::time::{Instant, sleep};
 
@@ -111,7 +112,7 @@ mod tests {
             entry.push(&delete);
         }
         let window = Arc::new(Window::default());
-        let in_flight = window.add(&entry.finish(0, 0));
+        let in_flight = window.add(&entry.finish(GroupTime::ZERO, UnixTime::ZERO));
         tokio::spawn(async move {
             sleep(commit).await;
             drop(in_flight);

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt as _;
 use openraft::raft::AppendEntriesRequest;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{NodeId, mutant};
 use raft_store::types::{LeaderId, LogId, Vote};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,7 @@ pub struct ReadIndex {
     /// The index of the entry.
     pub index: u64,
     /// The leader's clock when it responded, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
 }
 
 impl ReadIndex {

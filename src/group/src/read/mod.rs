@@ -28,6 +28,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
+use quorate_primitives::time::BootTime;
 use quorate_primitives::{NodeId, mutant};
 use quorate_runtime::batching::Batches;
 use quorate_runtime::clock::boot_ms;
@@ -310,13 +311,13 @@ impl Reads {
     /// # Errors
     ///
     /// [`ReadIndexError::NoQuorum`] if the replica stops before it has applied `index`.
-    pub async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
+    pub async fn caught_up(&self, index: u64, started_ms: BootTime) -> Result<(), ReadIndexError> {
         self.applied(index).await?;
         // The replica counts as up to date only if it has applied an entry of the current leader. An older
         // leader's entry at that index may have been lost by the group in a power failure.
         let leader = self.leadership.with_metrics(|metrics| metrics.vote.leader_id);
         if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
-            self.fresh_at.fetch_max(started_ms + 1, Ordering::AcqRel);
+            self.fresh_at.fetch_max(started_ms.as_ms() + 1, Ordering::AcqRel);
         }
         Ok(())
     }
@@ -349,7 +350,7 @@ impl Reads {
     pub fn staleness(&self) -> Option<Duration> {
         let fresh_at = self.fresh_at.load(Ordering::Acquire).checked_sub(1)?;
         // Both times are rounded down to whole milliseconds, so the difference may be one too small.
-        Some(Duration::from_millis(boot_ms().saturating_sub(fresh_at) + 1))
+        Some(Duration::from_millis(boot_ms().ms_since(BootTime::from_ms(fresh_at)) + 1))
     }
 
     /// Returns whether the caller must run the read round that renews [`Self::staleness`], because no other
@@ -432,7 +433,7 @@ impl Reads {
         &self,
         is_lease: bool,
         queries: &VoteQueries,
-        started_ms: u64,
+        started_ms: BootTime,
         deadline: Instant,
     ) -> ReadIndexResult {
         let round = async {

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
@@ -88,7 +89,7 @@ pub struct ReadEpochs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResult {
     /// The group time, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The position of the state in the group's history: the value of the counter that numbers its writes.
     pub revision: Revision,
     /// The revision of the last cross-group commit.
@@ -182,7 +183,7 @@ impl Reads {
         reads: &[R],
         proof: Option<LeadershipProof>,
         namespace_epoch: u64,
-        to_result: impl Fn(Option<Entry>, &TtlMap, u64) -> T,
+        to_result: impl Fn(Option<Entry>, &TtlMap, GroupTime) -> T,
     ) -> Vec<T> {
         if proof.is_some_and(|proof| !self.needs_no_round(proof)) {
             return Vec::new();
@@ -193,7 +194,7 @@ impl Reads {
         }
 
         // A stale read uses group time alone, so it ignores the leader's clock.
-        let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
+        let now_ms = proof.map_or(GroupTime::ZERO, |_| self.leadership.now_ms());
         let map = self.leadership.map.read();
         if map.namespaces().epochs.latest() != namespace_epoch {
             return Vec::new();
@@ -221,7 +222,7 @@ impl Reads {
     async fn read_when_ready(
         &self,
         query: &GroupQuery<impl Borrow<Key>>,
-        now_ms: u64,
+        now_ms: GroupTime,
     ) -> Result<QueryResult, ReadIndexError> {
         let mut ticket = None;
         let _expedited = self.batcher.cleanup.expedite();
@@ -247,7 +248,7 @@ impl Reads {
     /// Tries to execute a read that started at `now_ms` by the leader's clock. A read of one key ignores
     /// the transactions that were prepared later, which take effect after it. A read of several keys must
     /// await them, because another of its keys may already have a write that followed their commit.
-    fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
+    fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: GroupTime) -> ReadAttempt {
         let map = self.leadership.map.read();
         let undecided_ms = undecided_since(&map, query, now_ms);
         if undecided_ms.is_some_and(|since_ms| since_ms <= now_ms) {
@@ -265,7 +266,11 @@ impl Reads {
     /// Executes a linearizable read on a replica that has applied a read index, with which the leader
     /// reported the time `now_ms`. Returns `None` if it needs [`Self::read`]: a key is locked or due, the map
     /// was dropped to install a snapshot, or this replica no longer has the requested changes.
-    pub fn read_confirmed(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
+    pub fn read_confirmed(
+        &self,
+        query: &GroupQuery<impl Borrow<Key>>,
+        now_ms: GroupTime,
+    ) -> Option<QueryResult> {
         let map = self.leadership.map.read();
         if self.leadership.progress.index().is_none() || undecided_since(&map, query, now_ms).is_some() {
             return None;
@@ -279,14 +284,14 @@ impl Reads {
         &self,
         map: &TtlMap,
         query: &GroupQuery<impl Borrow<Key>>,
-        now_ms: u64,
+        now_ms: GroupTime,
     ) -> Option<QueryResult> {
         if due_since(map, query, now_ms).is_some() {
             return None;
         }
         let result = self.execute_query(map, query);
         // The keys of a scan page are known only after the query, so their expiry times are checked here.
-        let is_due = |at_ms: u64| at_ms <= now_ms;
+        let is_due = |at_ms: GroupTime| at_ms <= now_ms;
         if matches!(&result.output, QueryOutput::Page(page) if page.expiry_time.is_some_and(is_due)) {
             return None;
         }
@@ -376,7 +381,7 @@ impl Reads {
         let map = self.leadership.map.read();
         let since_ms =
             undecided_since(&map, query, now_ms).into_iter().chain(due_since(&map, query, now_ms)).min();
-        since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
+        since_ms.map_or(0, |since_ms| now_ms.ms_since(since_ms))
     }
 
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
@@ -393,7 +398,11 @@ impl Reads {
 }
 
 /// Returns since when (group time, ms) cross-group transactions have locked the keys that a query reads.
-fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
+fn undecided_since(
+    map: &TtlMap,
+    query: &GroupQuery<impl Borrow<Key>>,
+    now_ms: GroupTime,
+) -> Option<GroupTime> {
     if !map.txns().has_locked_keys() {
         return None;
     }
@@ -428,7 +437,7 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
 
 /// Returns the earliest expiry time that has passed at `now_ms`, and that a log entry must apply before a
 /// query is executed.
-fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
+fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: GroupTime) -> Option<GroupTime> {
     match query {
         GroupQuery::Keys(keys) => keys_due_since(map, keys.iter().map(KeyRead::key), now_ms),
         GroupQuery::Compare(keys) => keys_due_since(map, keys.iter().map(|(key, _)| key.borrow()), now_ms),
@@ -441,7 +450,11 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
     }
 }
 
-fn keys_due_since<'k>(map: &TtlMap, keys: impl Iterator<Item = &'k Key>, now_ms: u64) -> Option<u64> {
+fn keys_due_since<'k>(
+    map: &TtlMap,
+    keys: impl Iterator<Item = &'k Key>,
+    now_ms: GroupTime,
+) -> Option<GroupTime> {
     // Skip the lookups if nothing in the whole group has reached its expiry time.
     map.next_expiry_time().filter(|&expiry_time| expiry_time <= now_ms.max(map.time_ms()))?;
     keys.filter_map(|key| map.view().due_since(key.into(), now_ms)).min()

@@ -149,6 +149,7 @@ mod tests {
 
     use openraft::vote::RaftLeaderId as _;
     use quorate_primitives::key::Key;
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::{BatchBuilder, Command, Condition, Delete};
     use raft_store::types::{LeaderId, RaftEntry, Vote};
 
@@ -180,7 +181,7 @@ mod tests {
         for _ in 0..count {
             packer.push(&delete);
         }
-        Payload::Normal(packer.finish(0, 0))
+        Payload::Normal(packer.finish(GroupTime::ZERO, UnixTime::ZERO))
     }
 
     /// Returns when each request is produced if the stream is polled continuously. A request is given as

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_primitives::limits::EXPIRED_REMOVED_PER_ENTRY;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::Condition;
 use quorate_state::command::{Expiry, Replies, Reply};
 use quorate_state::map::Lookup;
@@ -25,7 +26,7 @@ const GRAIN: Duration = Duration::from_millis(2);
 
 fn expiry_time_of(replies: &Replies) -> u64 {
     match &replies.replies[..] {
-        [Reply::Written(written)] => written.expiry_time.unwrap(),
+        [Reply::Written(written)] => written.expiry_time.unwrap().as_ms(),
         other => panic!("a key was to be written, and this came: {other:?}"),
     }
 }
@@ -33,7 +34,11 @@ fn expiry_time_of(replies: &Replies) -> u64 {
 /// Asserts that a result contains the key if and only if its time is before the expiry time.
 fn assert_consistent_with_time(lookups: &QueryResult, expiry_time: u64) {
     let seen = value(lookups).is_some();
-    assert_eq!(seen, lookups.time_ms < expiry_time, "expiry time {expiry_time}: {lookups:?}");
+    assert_eq!(
+        seen,
+        lookups.time_ms < GroupTime::from_ms(expiry_time),
+        "expiry time {expiry_time}: {lookups:?}"
+    );
 }
 
 /// Reads at every node until 50 reads have found the key expired, and asserts that it never comes back.
@@ -70,7 +75,8 @@ async fn expired_key_never_reappears_across_leader_changes() {
 }
 
 async fn past(group: &Group, expiry_time: u64) {
-    until("the replica's clock passes the expiry time", || group.now_ms() > expiry_time).await;
+    until("the replica's clock passes the expiry time", || group.now_ms() > GroupTime::from_ms(expiry_time))
+        .await;
 }
 
 /// The expiry time has passed by the leader's clock but not in group time. The read must not report the key
@@ -87,7 +93,7 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
         let mut reading = tokio::spawn(async move { read(&reader, "key", lease).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         // The expiry time may have come between the write and the pause: then there is nothing to wait for.
-        if leader.map().read_recursive().time_ms() < expiry_time {
+        if leader.map().read_recursive().time_ms() < GroupTime::from_ms(expiry_time) {
             assert!(early.is_err(), "no tick can have been applied: {early:?}");
         }
         drop(paused);
@@ -95,7 +101,8 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
         if let Ok(lookups) = outcome.unwrap() {
             assert_eq!(value(&lookups), None);
             assert!(
-                lookups.time_ms >= expiry_time && leader.map().read().time_ms() >= expiry_time,
+                lookups.time_ms >= GroupTime::from_ms(expiry_time)
+                    && leader.map().read().time_ms() >= GroupTime::from_ms(expiry_time),
                 "{lookups:?}"
             );
         }
@@ -110,8 +117,15 @@ async fn no_kind_of_read_reports_an_overdue_key() {
     rig.converged(&VOTERS).await;
     let compare = GroupQuery::Compare(vec![(key("key"), Condition::Present)]);
     for query in [one_key("key"), compare, GroupQuery::Count(Vec::new())] {
-        assert!(rig.at(1).reads().read_confirmed(&query, expiry_time - 1).is_some(), "{query:?}");
-        assert_eq!(rig.at(1).reads().read_confirmed(&query, expiry_time), None, "{query:?}");
+        assert!(
+            rig.at(1).reads().read_confirmed(&query, GroupTime::from_ms(expiry_time - 1)).is_some(),
+            "{query:?}"
+        );
+        assert_eq!(
+            rig.at(1).reads().read_confirmed(&query, GroupTime::from_ms(expiry_time)),
+            None,
+            "{query:?}"
+        );
     }
 }
 
@@ -134,7 +148,7 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     let time_ms = replica.map().read().time_ms();
     assert_eq!(lookups.time_ms, time_ms);
     assert_consistent_with_time(&lookups, expiry_time);
-    assert!(time_ms < expiry_time, "the test ran too slowly to be conclusive");
+    assert!(time_ms < GroupTime::from_ms(expiry_time), "the test ran too slowly to be conclusive");
     rig.heal();
     until("the tick reaches it", || {
         replica.reads().read_stale(&one_key("key")).output == QueryOutput::Keys(vec![Lookup::Miss])
@@ -185,7 +199,7 @@ async fn idle_group_removes_all_expired_keys() {
         Reply::Written(written) => written.expiry_time.unwrap(),
         other => panic!("{other:?}"),
     });
-    past(&leader, expiry_time.max().unwrap()).await;
+    past(&leader, expiry_time.max().unwrap().as_ms()).await;
     let due_at = Instant::now();
     until("all replicas are rid of them", || {
         VOTERS.iter().all(|&node| rig.at(node).map().read().stats().keys == 0)

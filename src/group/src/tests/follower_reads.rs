@@ -82,8 +82,8 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
 
     // `read_confirmed` takes the leader's time, and returns `None` if the read must go to the leader.
     assert_eq!(
-        replica.reads().read_confirmed(&one_key("key"), expiry_time - 1).unwrap().time_ms,
-        expiry_time - 1
+        replica.reads().read_confirmed(&one_key("key"), expiry_time.minus_ms(1)).unwrap().time_ms,
+        expiry_time.minus_ms(1)
     );
     assert_eq!(replica.reads().read_confirmed(&one_key("key"), expiry_time), None);
 }

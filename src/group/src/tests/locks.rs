@@ -37,7 +37,7 @@ async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
     let leader = rig.at(rig.leader().await);
     let reader = |id| prepare(id, Command::Get(Get::full(key("key"))));
     let locking = Batch::new(&[set_for("key", 1, Expiry::AfterMs(10)), reader(1)]);
-    let expiry_time = leader.propose(locking).await.unwrap().time_ms + 10;
+    let expiry_time = leader.propose(locking).await.unwrap().time_ms.plus_ms(10);
     until("the expiry time passes", || leader.now_ms() > expiry_time).await;
 
     // A second read lock must wait. Otherwise the expired key could stay locked, and so alive, forever.

@@ -7,6 +7,7 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_primitives::NodeId;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, CommandBatch};
 use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::oneshot;
@@ -73,7 +74,7 @@ async fn written_as(
 fn entry(name: &str) -> CommandBatch {
     let mut packer = BatchBuilder::new();
     packer.push(&set(name, 1));
-    packer.finish(1, 1)
+    packer.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))
 }
 
 /// A partitioned leader cannot know the outcome of what it appended. What it rejects after stepping down was

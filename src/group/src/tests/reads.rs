@@ -211,7 +211,7 @@ async fn a_replica_is_caught_up_only_once_it_has_applied_the_index() {
     assert_eq!(value(&replica.reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
     let staleness_ms = replica.reads().staleness().expect("a round has confirmed it").as_millis() as u64;
     assert!(
-        staleness_ms <= boot_ms() - started_ms + 1,
+        staleness_ms <= boot_ms().ms_since(started_ms) + 1,
         "{staleness_ms} ms is more than has passed since the round began"
     );
 }

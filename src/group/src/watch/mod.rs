@@ -312,13 +312,19 @@ fn bytes_of(change: &ChangeRecord) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::{BatchBuilder, Command};
 
     use super::*;
 
     fn put(number: u64) -> ChangeRecord {
         let key = Key::new(0, format!("key:{number}").as_bytes()).unwrap();
-        ChangeRecord { kind: ChangeKind::Put(key), version: number, revision: Revision(number), time_ms: 0 }
+        ChangeRecord {
+            kind: ChangeKind::Put(key),
+            version: number,
+            revision: Revision(number),
+            time_ms: GroupTime::ZERO,
+        }
     }
 
     /// Returns a query for the changes after item `item` of log entry `index`, to keys with the prefix
@@ -361,7 +367,7 @@ mod tests {
             Invalidation::Prefix(0, "user:1".into()),
             quorate_state::map::SlotSet::all(),
         );
-        let change = ChangeRecord { kind: what, version: 1, revision: Revision(1), time_ms: 0 };
+        let change = ChangeRecord { kind: what, version: 1, revision: Revision(1), time_ms: GroupTime::ZERO };
         let sees = |prefix: &[u8]| after(0, 0, prefix).keys.include(&change);
         assert!(sees(b"") && sees(b"user:") && sees(b"user:12") && !sees(b"user:2") && !sees(b"other"));
         assert!(!WatchedKeys::One(b"\0\0user".into()).include(&change));
@@ -377,7 +383,7 @@ mod tests {
         // A group skips versions after a majority has lost entries. That shifts all later positions, so the
         // plain index 5 below is a position from before the loss.
         packer.push(&Command::SkipVersions(SkipVersions));
-        map.apply(&packer.finish(1, 1)).unwrap();
+        map.apply(&packer.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))).unwrap();
         for index in 1..=9 {
             recent.add(ChangePosition::index_of(index, map.version()), vec![put(index)]);
         }

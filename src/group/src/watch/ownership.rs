@@ -4,6 +4,7 @@
 //! Each page of changes therefore states which slots its group owns, and the reader checks that these cover
 //! all the slots that it watches (`SlotOwnership::covers`).
 
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::TxnId;
 use quorate_state::map::{SlotSet, TtlMap};
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ pub struct SlotOwnership {
 impl SlotOwnership {
     pub(super) fn of(map: &TtlMap) -> Self {
         let (epoch, owned) = map.owned();
-        let prepared = map.txns().prepared_by(u64::MAX);
+        let prepared = map.txns().prepared_by(GroupTime::MAX);
         let released = prepared.filter_map(|(id, _)| Some((id, map.txns().released_slots(id)?))).collect();
         Self { epoch, owned: owned.clone(), released, incoming: map.incoming_slots().map(|(id, _)| id) }
     }

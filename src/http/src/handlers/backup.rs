@@ -257,6 +257,7 @@ fn invalid_import(error: DecodeError) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use quorate_primitives::time::GroupTime;
     use quorate_state::collection::Collection;
     use quorate_state::map::{Entry, put_copied_keys};
 
@@ -273,8 +274,8 @@ mod tests {
                 content,
                 version: 1,
                 expiry_time: None,
-                created_ms: 0,
-                modified_ms: 0,
+                created_ms: GroupTime::ZERO,
+                modified_ms: GroupTime::ZERO,
             };
             let mut body = Vec::new();
             put_copied_keys(

@@ -20,6 +20,7 @@ use quorate_node::{
     is_mirrored_part,
 };
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -54,7 +55,7 @@ struct StatesRequest {
 struct RequestedKey {
     key_b64: String,
     #[serde(default, deserialize_with = "non_null")]
-    deleted_ms: Option<u64>,
+    deleted_ms: Option<GroupTime>,
     #[serde(default, deserialize_with = "non_null")]
     deleted_version: Option<u64>,
 }
@@ -70,7 +71,8 @@ struct MirrorView {
     cursors: &'static str,
     /// The group time (replicated clock) of each data group that has responded, in ms. Mirroring uses it to
     /// decide which of two writes is newer, so it should be close to the Unix time.
-    group_times_ms: Vec<u64>,
+    #[cfg_attr(test, schema(value_type = Vec<u64>))]
+    group_times_ms: Vec<GroupTime>,
 }
 
 /// The result of merging key states from another cluster. A state is a key's entry or its deletion.

@@ -109,6 +109,7 @@ async fn cancel(
 mod tests {
     use super::*;
     use quorate_api::error::Error;
+    use quorate_primitives::time::UnixTime;
 
     #[test]
     fn a_failed_operation_is_a_conflict_of_unknown_outcome() {
@@ -125,8 +126,8 @@ mod tests {
             slots_total: None,
             transfer: None,
             error: None,
-            started_ms: 0,
-            updated_ms: 0,
+            started_ms: UnixTime::ZERO,
+            updated_ms: UnixTime::ZERO,
         };
         let error = operation_error(&operation);
         assert_eq!((error.kind, error.group), (Conflict, Some(5)));

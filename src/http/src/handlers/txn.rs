@@ -13,6 +13,7 @@ use quorate_auth::Caller;
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -66,7 +67,7 @@ struct TxnResponse {
     succeeded: bool,
     group: quorate_primitives::GroupId,
     /// The time of the transaction on the group's replicated clock.
-    time_ms: u64,
+    time_ms: GroupTime,
     results: Vec<Box<RawValue>>,
 }
 

@@ -20,6 +20,7 @@ use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::Invalidation;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
@@ -56,7 +57,7 @@ struct ChangedKey<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     /// The time of the change on the replicated clock of the key's group.
-    time_ms: u64,
+    time_ms: GroupTime,
     /// Whether the value was left out because of its size.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     large: bool,

@@ -1,5 +1,6 @@
 //! The JSON representation of entries and keys, shared by single reads, batch operations and scans.
 
+use quorate_primitives::time::GroupTime;
 use quorate_state::collection::Collection;
 use quorate_state::command::Tags;
 use quorate_state::map::Entry;
@@ -31,8 +32,8 @@ pub(crate) struct EntryDetails<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<std::borrow::Cow<'a, str>>,
     pub(super) version: u64,
-    created_ms: u64,
-    modified_ms: u64,
+    created_ms: GroupTime,
+    modified_ms: GroupTime,
     expires_in_ms: Option<u64>,
 }
 
@@ -50,7 +51,7 @@ pub(crate) struct EntryRow<'a> {
 impl<'a> EntryDetails<'a> {
     /// `time_ms` is the time of the read on the group's replicated clock, from which the remaining TTL is
     /// computed.
-    pub(crate) fn new(entry: &'a Entry, time_ms: u64) -> Self {
+    pub(crate) fn new(entry: &'a Entry, time_ms: GroupTime) -> Self {
         let value = ValueView::new(&entry.value, &entry.content);
         Self {
             kind: entry.content.collection().map(|collection| collection.kind().name()),
@@ -90,7 +91,7 @@ fn key_name<S: Serializer>(key: &&[u8], serializer: S) -> Result<S::Ok, S::Error
 /// If the entry's value is stored as JSON but `serde_json` cannot parse it, for example because it is nested
 /// too deeply.
 pub fn entry_json(entry: &Entry) -> serde_json::Result<serde_json::Value> {
-    serde_json::from_slice(&serde_json::to_vec(&EntryDetails::new(entry, 0))?)
+    serde_json::from_slice(&serde_json::to_vec(&EntryDetails::new(entry, GroupTime::ZERO))?)
 }
 
 /// One key of an export. Timestamps are absolute, and everything that an import needs is preserved.
@@ -111,7 +112,7 @@ struct ExportedKey<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<std::borrow::Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at_ms: Option<u64>,
+    expires_at_ms: Option<GroupTime>,
 }
 
 /// Appends a key and its entry as JSON, for `quorate export`. The entry's timestamps must be in Unix

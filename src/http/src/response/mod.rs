@@ -13,6 +13,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Reply, Written};
 use quorate_state::map::Entry;
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub(crate) struct NamespacedKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct ResponseMeta {
     group: GroupId,
-    time_ms: u64,
+    time_ms: GroupTime,
     consistency: Consistency,
     /// How old the data of a non-linearizable read may be, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,7 +111,7 @@ impl ResponseMeta {
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = freshness_headers(self.consistency, self.staleness_ms);
         headers.insert(GROUP, HeaderValue::from(self.group));
-        headers.insert(TIME_MS, HeaderValue::from(self.time_ms));
+        headers.insert(TIME_MS, HeaderValue::from(self.time_ms.as_ms()));
         headers
     }
 }
@@ -143,8 +144,8 @@ impl KeyResponse<'_> {
     }
 }
 
-pub(crate) fn remaining_ms(expiry_time: Option<u64>, time_ms: u64) -> Option<u64> {
-    expiry_time.map(|expiry_time| expiry_time.saturating_sub(time_ms))
+pub(crate) fn remaining_ms(expiry_time: Option<GroupTime>, time_ms: GroupTime) -> Option<u64> {
+    expiry_time.map(|expiry_time| expiry_time.ms_since(time_ms))
 }
 
 pub(crate) fn from_read<'a>(
@@ -189,7 +190,7 @@ fn from_written<'a>(
     target: &'a NamespacedKey,
     command: &Command,
     written: &Written,
-    time_ms: u64,
+    time_ms: GroupTime,
 ) -> KeyResponse<'a> {
     let (status, value, len) = match command {
         Command::Set(_) if written.created => (StatusCode::CREATED, None, None),

@@ -1,6 +1,7 @@
 //! Tests of response bodies and headers.
 
 use bytes::Bytes;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Append, Condition, Content, Delete, Incr, Rejection};
 use quorate_state::map::Revision;
 use serde_json::{Value, json};
@@ -17,9 +18,9 @@ fn entry() -> Entry {
         len: 14,
         content: Content::Json,
         version: 734,
-        expiry_time: Some(40_120),
-        created_ms: 10_000,
-        modified_ms: 10_500,
+        expiry_time: Some(GroupTime::from_ms(40_120)),
+        created_ms: GroupTime::from_ms(10_000),
+        modified_ms: GroupTime::from_ms(10_500),
     }
 }
 
@@ -31,21 +32,21 @@ fn read(entry: Option<Entry>) -> ReadOk {
         entry,
         revision: Revision(800),
         last_cross_group_commit: Revision(0),
-        time_ms: 11_000,
+        time_ms: GroupTime::from_ms(11_000),
         consistency,
         staleness_ms,
     }
 }
 
 fn write(reply: Reply) -> WriteOk {
-    WriteOk { group: 5, time_ms: 10_000, reply }
+    WriteOk { group: 5, time_ms: GroupTime::from_ms(10_000), reply }
 }
 
 fn written(created: bool, value: Option<&'static str>) -> Reply {
     Reply::Written(Written {
         version: 7,
         created,
-        expiry_time: Some(10_500),
+        expiry_time: Some(GroupTime::from_ms(10_500)),
         value: value.map(Bytes::from),
         len: 3,
     })

@@ -13,6 +13,7 @@ use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, Group, GroupQuery, LeadershipProof, wire};
 use quorate_primitives::codec::{Decoder, put_value};
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
@@ -355,9 +356,8 @@ impl MetadataStore {
         self.requests.router.metadata()
     }
 
-    /// Returns the cluster time, which is the replicated clock of the meta group, in ms. Returns `None` if
-    /// this node has not received it since it started.
-    pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
+    /// Returns the meta group's time. Returns `None` if this node has not received it since it started.
+    pub(crate) fn meta_time(&self) -> Option<GroupTime> {
         self.storage.replicas.get(META_GROUP)?.synchronized_ms()
     }
 

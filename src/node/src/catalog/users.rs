@@ -6,7 +6,7 @@
 //! registry is current.
 //!
 //! A *token* is a user with a generated password. It may have an expiry time, both by the wall clock and in
-//! *cluster time*, the replicated clock of the meta group.
+//! the meta group's time.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -243,8 +243,8 @@ impl Users {
         if let Some(entry) = self.metadata.read_entry(users_key()).await? {
             self.learn(&entry)?;
         }
-        if let Some(cluster_ms) = self.metadata.cluster_time_ms() {
-            self.authenticator.set_cluster_time(cluster_ms, clock::boot_ms());
+        if let Some(meta_time) = self.metadata.meta_time() {
+            self.authenticator.set_meta_time(meta_time, clock::boot_ms());
         }
         self.authenticator.confirm(requested_ms);
         Ok(())
@@ -300,8 +300,8 @@ impl Users {
     /// # Errors
     /// `conflict` if the name is in use, or `invalid-value` if the rate limit or the expiry is out of range,
     /// or the rules are missing or set a password. `not-ready` if the token expires, and this node does not
-    /// know the cluster time. Otherwise as for [`Self::set`]. After an unknown outcome, the user may exist
-    /// although its password is lost.
+    /// know the meta group's time. Otherwise as for [`Self::set`]. After an unknown outcome, the user may
+    /// exist although its password is lost.
     pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
         let TokenRequest { name, allow, expires_in, operations_per_second } = request;
         let rules: Vec<&str> = allow.iter().flat_map(|rules| rules.split_ascii_whitespace()).collect();
@@ -390,7 +390,7 @@ impl Users {
     }
 
     fn expiry_clocks(&self) -> ExpiryClocks {
-        ExpiryClocks { wall_ms: clock::wall_ms(), cluster_ms: self.metadata.cluster_time_ms() }
+        ExpiryClocks { wall_ms: clock::wall_ms(), meta_time: self.metadata.meta_time() }
     }
 
     /// Updates the registry, and applies the result on this node.
@@ -480,20 +480,21 @@ async fn write_file(path: PathBuf, text: String) -> Result<()> {
     blocking::run(write).await.map_err(|error| Error::internal(error.to_string()))?
 }
 
-/// Makes a token that is created now expire after `lifetime`, both by the wall clock and in cluster time.
+/// Makes a token that is created now expire after `lifetime`, both by the wall clock and in the meta group's
+/// time.
 fn set_expiry(token: &mut User, lifetime: Duration, now: ExpiryClocks) -> Result<()> {
     let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
     let valid = 1..=quorate_primitives::limits::TTL_MS_MAX;
     if !valid.contains(&lifetime_ms) {
         return Err(invalid_value("a token's lifetime must be between 1 ms and 100 years"));
     }
-    let Some(cluster_ms) = now.cluster_ms else {
-        let detail = "this node does not know the cluster time yet; try again, or at another node";
+    let Some(meta_time) = now.meta_time else {
+        let detail = "this node does not know the meta group's time yet; try again, or at another node";
         return Err(Error::not_applied(ErrorKind::NotReady, detail));
     };
 
-    token.expires_ms = Some(now.wall_ms + lifetime_ms);
-    token.expires_cluster_ms = Some(cluster_ms + lifetime_ms);
+    token.expires_ms = Some(now.wall_ms.plus_ms(lifetime_ms));
+    token.expires_meta_time = Some(meta_time.plus_ms(lifetime_ms));
     Ok(())
 }
 

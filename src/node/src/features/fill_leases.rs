@@ -71,7 +71,7 @@ pub struct FillAttempt {
 impl ReadOk {
     /// Returns whether the read found a value that is outside the refresh-ahead window.
     pub fn is_fresh(&self, refresh: Duration) -> bool {
-        let refresh_from_ms = self.time_ms.saturating_add(refresh.as_millis() as u64);
+        let refresh_from_ms = self.time_ms.plus_ms(refresh.as_millis() as u64);
         let is_outside = |deadline| refresh.is_zero() || deadline > refresh_from_ms;
         self.entry.as_ref().is_some_and(|entry| entry.expiry_time.is_none_or(is_outside))
     }

@@ -7,6 +7,7 @@
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::{IdempotencyKey, ReplyShape, Unwrapped};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
+use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{Command, Fence, Idempotent, IdempotentRequest, Rejection};
 use tokio::time::Instant;
 
@@ -40,8 +41,8 @@ impl Node {
     ///
     /// This is the replicated clock of the meta group. It begins at the Unix time of the cluster's first
     /// leader, and then follows the leaders' monotonic boot clocks, so it ignores a step of a wall clock.
-    pub fn cluster_time_ms(&self) -> Option<u64> {
-        self.inner.metadata_store.cluster_time_ms()
+    pub fn cluster_time_ms(&self) -> Option<ClusterTime> {
+        self.inner.metadata_store.meta_time().map(|time| ClusterTime::from_ms(time.as_ms()))
     }
 
     /// Executes a write at most once, or returns its stored result. With a `fence`, the write is executed
@@ -133,7 +134,7 @@ impl Node {
             return Err(Error::not_applied(ErrorKind::NotReady, detail));
         };
 
-        request.ttl_ms = valid_until_ms.saturating_sub(now_ms);
+        request.ttl_ms = valid_until_ms.ms_since(now_ms);
         if request.ttl_ms == 0 {
             let mut error = rejection_error(&Rejection::RequestExpired, request.group);
             error.detail +=

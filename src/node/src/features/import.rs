@@ -13,6 +13,7 @@ use quorate_api::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
@@ -95,10 +96,10 @@ impl Requests {
             value: Bytes::new(),
             len: 0,
             content: Content::Octets,
-            version: clock::wall_ms().saturating_mul(VERSIONS_PER_MS),
-            expiry_time: Some(0),
-            created_ms: 0,
-            modified_ms: 0,
+            version: clock::wall_ms().as_ms().saturating_mul(VERSIONS_PER_MS),
+            expiry_time: Some(GroupTime::ZERO),
+            created_ms: GroupTime::ZERO,
+            modified_ms: GroupTime::ZERO,
         };
         let metadata = self.router.require_metadata()?;
         let mut groups = metadata.groups_with_slots();

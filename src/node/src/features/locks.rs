@@ -13,6 +13,7 @@ use quorate_api::idempotency::IdempotencyKey;
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::TTL_MS_MAX;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
     AcquireLock, Branch, Command, Condition, Fence, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };
@@ -384,10 +385,10 @@ pub fn was_released(WriteOk { group, reply, .. }: WriteOk) -> Result<bool> {
 }
 
 impl LockInfo {
-    fn parse(value: &[u8], version: u64, expiry_time: Option<u64>, now_ms: u64) -> Result<Self> {
+    fn parse(value: &[u8], version: u64, expiry_time: Option<GroupTime>, now_ms: GroupTime) -> Result<Self> {
         let LockValue { owner, fence } =
             LockValue::parse(value).map_err(|rejection| refusal(Reply::Rejected(rejection)))?;
-        let expires_in_ms = expiry_time.map_or(u64::MAX, |at| at.saturating_sub(now_ms));
+        let expires_in_ms = expiry_time.map_or(u64::MAX, |at| at.ms_since(now_ms));
         Ok(Self { owner, fence, expires_in_ms, version })
     }
 

@@ -29,6 +29,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_primitives::key::{Key, LOCK_PREFIX, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ pub const CURSORS: &str = "mirrors";
 pub struct StateRank {
     /// The time of the write by its group's replicated clock (*group time*), in ms. If it replaced a state
     /// from another cluster, it is at least one greater than that state's.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The id of the originating cluster, which breaks ties.
     pub cluster: Bytes,
     /// The version in the originating cluster.
@@ -61,7 +62,7 @@ pub struct StateRank {
 pub enum MirroredState {
     /// The key has this entry. The number is the group time at which the entry was read, in ms, to which
     /// its expiry times are relative.
-    Entry(StateRank, Entry, u64),
+    Entry(StateRank, Entry, GroupTime),
     /// The key was deleted. The source cluster's values up to the given version are obsolete.
     Deleted(StateRank, u64),
     /// The key is absent since an unknown time. The receiver deletes its entry if it came from the source at
@@ -80,7 +81,7 @@ impl MirroredState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDeletion {
     /// The group time of the deletion, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// The group's version at the deletion.
     pub version: u64,
 }
@@ -130,8 +131,8 @@ impl MirrorStamp {
     }
 
     /// Returns the rank of a local change made after this state arrived.
-    fn next(&self, time_ms: u64, cluster: &Bytes, version: u64) -> StateRank {
-        StateRank { time_ms: time_ms.max(self.rank.time_ms + 1), cluster: cluster.clone(), version }
+    fn next(&self, time_ms: GroupTime, cluster: &Bytes, version: u64) -> StateRank {
+        StateRank { time_ms: time_ms.max(self.rank.time_ms.plus_ms(1)), cluster: cluster.clone(), version }
     }
 }
 
@@ -195,7 +196,7 @@ impl EntryAndStamp<'_> {
     }
 
     /// Returns the rank of a local change, which always outranks the state it replaced.
-    fn own(&self, cluster: &Bytes, time_ms: u64, version: u64) -> StateRank {
+    fn own(&self, cluster: &Bytes, time_ms: GroupTime, version: u64) -> StateRank {
         match (self.stamp(), &self.stamp.entry) {
             (Some(stamp), Some(entry)) if entry.version < version => stamp.next(time_ms, cluster, version),
             _ => StateRank { time_ms, cluster: cluster.clone(), version },
@@ -218,7 +219,7 @@ impl EntryAndStamp<'_> {
             Some(_) if self.is_stamped() => Some(stamp?.rank),
             Some(entry) => Some(self.own(cluster, entry.modified_ms, entry.version)),
             None => stamp.map(|stamp| match stamp.change {
-                StampedChange::Put => stamp.next(0, cluster, 0),
+                StampedChange::Put => stamp.next(GroupTime::ZERO, cluster, 0),
                 StampedChange::Deleted | StampedChange::Recorded => stamp.rank,
             }),
         }
@@ -234,7 +235,7 @@ pub struct Mirror<'a> {
 impl Mirror<'_> {
     /// Returns the time of each data group, in ms, by which its writes are ranked. A group that does not
     /// respond in time is left out.
-    pub async fn group_times(&self) -> Vec<u64> {
+    pub async fn group_times(&self) -> Vec<GroupTime> {
         let requests = self.node.requests();
         let Some(metadata) = requests.router.metadata() else { return Vec::new() };
 
@@ -504,7 +505,7 @@ fn command(
     };
 
     // The remaining TTL: `None` without an entry, and `Some(None)` for an entry that never expires.
-    let left_ms = entry.map(|(entry, now_ms)| Some(entry.expiry_time?.saturating_sub(now_ms).max(1)));
+    let left_ms = entry.map(|(entry, now_ms)| Some(entry.expiry_time?.ms_since(now_ms).max(1)));
     // The mirror stamp outlives the key for a while, as a tombstone.
     let expiry = match left_ms {
         Some(None) => Expiry::Never,
@@ -518,7 +519,7 @@ fn command(
             let key = own_key.clone();
             let value = entry.value.clone();
             let mut content = entry.content.clone();
-            content.shift_field_expiry_times(now_ms.cast_signed().saturating_neg());
+            content.shift_field_expiry_times(now_ms.as_ms().cast_signed().saturating_neg());
             let expiry = left_ms.flatten().map_or(Expiry::Never, Expiry::AfterMs);
             Command::Set(Set { key, value, content, expiry, condition })
         }
@@ -541,13 +542,17 @@ fn no_result() -> Error {
 }
 
 fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {
-    put_u64(out, rank.time_ms);
+    put_u64(out, rank.time_ms.as_ms());
     put_bytes(out, &rank.cluster);
     put_varint(out, rank.version);
 }
 
 fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
-    let rank = StateRank { time_ms: input.u64()?, cluster: input.bytes()?, version: input.varint()? };
+    let rank = StateRank {
+        time_ms: GroupTime::from_ms(input.u64()?),
+        cluster: input.bytes()?,
+        version: input.varint()?,
+    };
     if rank.cluster.len() > MIRROR_CLUSTER_ID_BYTES_MAX {
         return Err(DecodeError::Invalid("cluster id, which may have at most 64 bytes"));
     }
@@ -571,7 +576,7 @@ pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
         put_varint(&mut out, gone);
         put_option(&mut out, rank, put_rank);
         put_option(&mut out, entry, |out, (entry, now_ms)| {
-            put_u64(out, *now_ms);
+            put_u64(out, now_ms.as_ms());
             put_entry(out, entry);
         });
     }
@@ -601,7 +606,7 @@ fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, Decode
         let is_absent = input.bool()?;
         let gone = input.varint()?;
         let rank = input.option(rank)?;
-        let found = input.option(|input| Ok((input.u64()?, entry(input)?)))?;
+        let found = input.option(|input| Ok((GroupTime::from_ms(input.u64()?), entry(input)?)))?;
         found.iter().try_for_each(|(_, entry)| entry.validate())?;
         let state = match (is_absent, rank, found) {
             (false, Some(rank), Some((now_ms, entry))) => MirroredState::Entry(rank, entry, now_ms),

@@ -1,6 +1,7 @@
 //! The backup schedule as the cluster metadata stores it: its settings, and the result of the last attempt.
 
 use quorate_api::types::{BackupState, BackupStatus};
+use quorate_primitives::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{
@@ -50,13 +51,16 @@ pub struct BackupSchedule {
     pub keep_ms: u64,
     /// When backups to this location were first scheduled, as Unix time in ms. Set only by the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub since_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub since_ms: Option<UnixTime>,
     /// When the last backup was taken, as Unix time in ms. Set only by the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub last_ms: Option<UnixTime>,
     /// When the last attempt failed, as Unix time in ms. Absent if it succeeded. Set only by the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub failed_ms: Option<UnixTime>,
     /// Why the last attempt failed. Set only by the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -89,7 +93,7 @@ impl BackupSchedule {
         if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
             return Err(ScheduleTimeError::TooLong);
         }
-        let times = [self.since_ms, self.last_ms, self.failed_ms];
+        let times = [self.since_ms, self.last_ms, self.failed_ms].map(|time| time.map(UnixTime::as_ms));
         if times.iter().flatten().chain(&self.untested_nodes).any(|&number| i64::try_from(number).is_err()) {
             return Err(ScheduleTimeError::OutOfRange);
         }
@@ -97,27 +101,27 @@ impl BackupSchedule {
     }
 
     /// Returns whether the next backup is due.
-    pub fn is_due(&self, now_ms: u64) -> bool {
+    pub fn is_due(&self, now_ms: UnixTime) -> bool {
         // The failure may have been recorded by a node whose clock is ahead.
         let is_paused = self
             .failed_ms
-            .is_some_and(|failed_ms| u128::from(now_ms.abs_diff(failed_ms)) < BACKUP_RETRY_PAUSE.as_millis());
+            .is_some_and(|failed_ms| u128::from(now_ms.ms_apart(failed_ms)) < BACKUP_RETRY_PAUSE.as_millis());
 
         // If the last backup is from the future, its age is unknown. A new backup records a usable time.
-        let has_elapsed = |last_ms: u64| now_ms.abs_diff(last_ms) >= self.every_ms;
+        let has_elapsed = |last_ms: UnixTime| now_ms.ms_apart(last_ms) >= self.every_ms;
         !is_paused && (self.last_ms.is_none_or(has_elapsed) || self.ahead_ms(now_ms).is_some())
     }
 
     /// Returns how far the last backup is in the future, in ms, if that is more than clock skew explains.
     /// Before the first backup, this applies to the time at which the schedule was set.
-    pub fn ahead_ms(&self, now_ms: u64) -> Option<u64> {
-        let ahead_ms = self.last_ms.or(self.since_ms)?.saturating_sub(now_ms);
+    pub fn ahead_ms(&self, now_ms: UnixTime) -> Option<u64> {
+        let ahead_ms = self.last_ms.or(self.since_ms)?.ms_since(now_ms);
         (ahead_ms > BACKUP_AHEAD_MS_MAX).then_some(ahead_ms)
     }
 
     /// Returns whether the schedule works.
-    pub fn status(&self, now_ms: u64) -> BackupStatus {
-        let ago = |then_ms: u64| format_age(now_ms.saturating_sub(then_ms));
+    pub fn status(&self, now_ms: UnixTime) -> BackupStatus {
+        let ago = |then_ms: UnixTime| format_age(now_ms.ms_since(then_ms));
         let ahead = self.ahead_ms(now_ms).map(format_age);
         let last = match (self.last_ms, &ahead) {
             (Some(_), Some(ahead)) => format!("the last backup is dated {ahead} in the future"),
@@ -128,7 +132,7 @@ impl BackupSchedule {
             (None, None) => "no backup has been taken yet".to_owned(),
         };
 
-        let waited_ms = self.last_ms.or(self.since_ms).map_or(0, |then_ms| now_ms.saturating_sub(then_ms));
+        let waited_ms = self.last_ms.or(self.since_ms).map_or(0, |then_ms| now_ms.ms_since(then_ms));
         let (state, detail) = if let (Some(failed_ms), Some(error)) = (self.failed_ms, &self.error) {
             (BackupState::Failing, format!("{last}; an attempt failed {} ago: {error}", ago(failed_ms)))
         } else if ahead.is_some() {
@@ -162,34 +166,45 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     fn hourly() -> BackupSchedule {
-        BackupSchedule { every_ms: HOUR_MS, since_ms: Some(HOUR_MS), ..BackupSchedule::default() }
+        BackupSchedule {
+            every_ms: HOUR_MS,
+            since_ms: Some(UnixTime::from_ms(HOUR_MS)),
+            ..BackupSchedule::default()
+        }
     }
 
     #[test]
     fn backup_is_overdue_after_two_intervals() {
-        assert_eq!(hourly().status(HOUR_MS).state, BackupState::Pending);
-        assert_eq!(hourly().status(3 * HOUR_MS).state, BackupState::Pending);
-        assert_eq!(hourly().status(3 * HOUR_MS + 1).state, BackupState::Overdue);
-        let taken = BackupSchedule { last_ms: Some(5 * HOUR_MS), ..hourly() };
-        assert_eq!(taken.status(7 * HOUR_MS).state, BackupState::Ok);
-        let BackupStatus { state, detail } = taken.status(8 * HOUR_MS);
+        assert_eq!(hourly().status(UnixTime::from_ms(HOUR_MS)).state, BackupState::Pending);
+        assert_eq!(hourly().status(UnixTime::from_ms(3 * HOUR_MS)).state, BackupState::Pending);
+        assert_eq!(hourly().status(UnixTime::from_ms(3 * HOUR_MS + 1)).state, BackupState::Overdue);
+        let taken = BackupSchedule { last_ms: Some(UnixTime::from_ms(5 * HOUR_MS)), ..hourly() };
+        assert_eq!(taken.status(UnixTime::from_ms(7 * HOUR_MS)).state, BackupState::Ok);
+        let BackupStatus { state, detail } = taken.status(UnixTime::from_ms(8 * HOUR_MS));
         assert_eq!(state, BackupState::Overdue);
         assert_eq!(detail, "the last backup was taken 3h ago; one was due 2h ago");
     }
 
     #[test]
     fn time_in_the_future_is_reported_and_makes_a_backup_due() {
-        let taken = BackupSchedule { last_ms: Some(725 * HOUR_MS), ..hourly() };
-        let BackupStatus { state, detail } = taken.status(5 * HOUR_MS);
+        let taken = BackupSchedule { last_ms: Some(UnixTime::from_ms(725 * HOUR_MS)), ..hourly() };
+        let BackupStatus { state, detail } = taken.status(UnixTime::from_ms(5 * HOUR_MS));
         assert_eq!(state, BackupState::Misdated);
         assert_eq!(detail, "the last backup is dated 30d in the future; check the clocks of the nodes");
-        assert!(taken.is_due(5 * HOUR_MS) && taken.is_due(725 * HOUR_MS - BACKUP_AHEAD_MS_MAX - 1));
+        assert!(
+            taken.is_due(UnixTime::from_ms(5 * HOUR_MS))
+                && taken.is_due(UnixTime::from_ms(725 * HOUR_MS - BACKUP_AHEAD_MS_MAX - 1))
+        );
 
         let slightly_behind_ms = 725 * HOUR_MS - BACKUP_AHEAD_MS_MAX;
-        assert_eq!(taken.status(slightly_behind_ms).state, BackupState::Ok);
-        assert!(!taken.is_due(slightly_behind_ms));
+        assert_eq!(taken.status(UnixTime::from_ms(slightly_behind_ms)).state, BackupState::Ok);
+        assert!(!taken.is_due(UnixTime::from_ms(slightly_behind_ms)));
 
-        assert_eq!(hourly().status(0).state, BackupState::Misdated, "the schedule was set during a jump");
+        assert_eq!(
+            hourly().status(UnixTime::ZERO).state,
+            BackupState::Misdated,
+            "the schedule was set during a jump"
+        );
     }
 
     #[test]
@@ -204,11 +219,17 @@ mod tests {
 
     #[test]
     fn failure_is_reported_and_retried_after_a_pause() {
-        let failed = BackupSchedule { failed_ms: Some(HOUR_MS), error: Some("no space".into()), ..hourly() };
-        let BackupStatus { state, detail } = failed.status(HOUR_MS + 5_000);
+        let failed = BackupSchedule {
+            failed_ms: Some(UnixTime::from_ms(HOUR_MS)),
+            error: Some("no space".into()),
+            ..hourly()
+        };
+        let BackupStatus { state, detail } = failed.status(UnixTime::from_ms(HOUR_MS + 5_000));
         assert_eq!(state, BackupState::Failing);
         assert_eq!(detail, "no backup has been taken yet; an attempt failed 5s ago: no space");
         let retry_ms = HOUR_MS + BACKUP_RETRY_PAUSE.as_millis() as u64;
-        assert!(!failed.is_due(retry_ms - 1) && failed.is_due(retry_ms));
+        assert!(
+            !failed.is_due(UnixTime::from_ms(retry_ms - 1)) && failed.is_due(UnixTime::from_ms(retry_ms))
+        );
     }
 }

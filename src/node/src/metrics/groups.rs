@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_api::types::{GroupView, ReplicaView};
 use quorate_group::{AppendTimes, Group};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::MapStats;
@@ -84,7 +85,7 @@ fn clocks(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let help = "How far this node's wall clock is ahead of that of the group's leader; negative if behind.";
     scrape.gauge("quorate_group_clock_skew_seconds", help).by("group", skews);
 
-    let offset_s = |time_ms: u64| (time_ms as f64 - wall_ms() as f64) / 1e3;
+    let offset_s = |time_ms: GroupTime| -wall_ms().offset_from(time_ms) as f64 / 1e3;
     let offsets = groups.iter().filter_map(|group| Some((group.id(), offset_s(group.synchronized_ms()?))));
     let help = "How far group time is ahead of this node's wall clock; negative if behind.";
     scrape.gauge("quorate_group_time_offset_seconds", help).by("group", offsets);

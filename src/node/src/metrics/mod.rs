@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use groups::LeaderChanges;
 use quorate_primitives::NodeId;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::task_supervision;
 use quorate_telemetry::metrics::Scrape;
 use quorate_transport::peer::{Lane, PeerState, Transport};
@@ -79,7 +80,7 @@ impl NodeInner {
 
     fn backup_metrics(&self, scrape: &mut Scrape) {
         let schedule = self.requests.router.metadata().and_then(|metadata| metadata.backups.clone());
-        let last_ms = schedule.as_ref().and_then(|schedule| schedule.last_ms).unwrap_or(0);
+        let last_ms = schedule.as_ref().and_then(|schedule| schedule.last_ms).map_or(0, UnixTime::as_ms);
         let help = "Time of the last scheduled backup, in seconds since the Unix epoch; 0 before the first.";
         scrape.gauge("quorate_backup_last_timestamp_seconds", help).value(last_ms as f64 / 1e3);
         let is_failing = schedule.as_ref().is_some_and(|schedule| schedule.error.is_some());

@@ -210,6 +210,7 @@ impl ProtocolTable {
 mod tests {
     use quorate_api::error::{Error, ErrorKind};
     use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+    use quorate_primitives::time::GroupTime;
     use quorate_state::command::{Condition, Delete, Rejection};
 
     use super::*;
@@ -228,7 +229,7 @@ mod tests {
     #[tokio::test]
     async fn writes_are_counted_by_protocol_and_outcome() {
         let operations = OperationMetrics::default();
-        let ok = |reply| Ok(WriteOk { group: 1, time_ms: 0, reply });
+        let ok = |reply| Ok(WriteOk { group: 1, time_ms: GroupTime::ZERO, reply });
         let result = [
             ok(Reply::Rejected(Rejection::NotOwner)),
             Err(Error::not_applied(ErrorKind::QueueFull, "x")),

@@ -145,6 +145,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_primitives::time::GroupTime;
     use quorate_state::command::Content;
     use quorate_state::map::Entry;
 
@@ -162,8 +163,8 @@ mod tests {
             content,
             version,
             expiry_time: None,
-            created_ms,
-            modified_ms,
+            created_ms: GroupTime::from_ms(created_ms),
+            modified_ms: GroupTime::from_ms(modified_ms),
         });
         let consistency = Consistency::Linearizable;
         ReadOk {
@@ -171,7 +172,7 @@ mod tests {
             entry,
             revision: Revision(revision),
             last_cross_group_commit: Revision(0),
-            time_ms: 9,
+            time_ms: GroupTime::from_ms(9),
             consistency,
             staleness_ms: None,
         }

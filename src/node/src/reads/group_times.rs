@@ -8,21 +8,22 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_group::Group;
 use quorate_primitives::GroupId;
+use quorate_primitives::time::GroupTime;
 use tokio::time::Instant;
 
 /// For each group, a group time in ms, and when this node learned it.
 #[derive(Debug, Default)]
-pub(crate) struct GroupTimes(Mutex<BTreeMap<GroupId, (u64, Instant)>>);
+pub(crate) struct GroupTimes(Mutex<BTreeMap<GroupId, (GroupTime, Instant)>>);
 
 impl GroupTimes {
-    pub(crate) fn learn(&self, group: GroupId, time_ms: u64) {
+    pub(crate) fn learn(&self, group: GroupId, time_ms: GroupTime) {
         let mut times = self.0.lock();
-        let known_ms = times.get(&group).map_or(0, |(known_ms, _)| *known_ms);
+        let known_ms = times.get(&group).map_or(GroupTime::ZERO, |(known_ms, _)| *known_ms);
         times.insert(group, (time_ms.max(known_ms), Instant::now()));
     }
 
     /// Returns a time that the group has reached recently, in ms.
-    pub(crate) fn recent(&self, group: GroupId, age_max: Duration) -> Option<u64> {
+    pub(crate) fn recent(&self, group: GroupId, age_max: Duration) -> Option<GroupTime> {
         let (time_ms, learned_at) = *self.0.lock().get(&group)?;
         (learned_at.elapsed() < age_max).then_some(time_ms)
     }

@@ -18,6 +18,7 @@ use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_primitives::slot::{SLOTS, Slot, slot_of_prefix};
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::random;
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
 use tokio::time::Instant;
@@ -64,11 +65,11 @@ pub struct ScanPage {
     /// fit into the page and must be read separately.
     pub found: Vec<(Key, Option<Entry>)>,
     /// The group time at which each key was read, in ms. Remaining TTLs are relative to it.
-    pub times_ms: Vec<u64>,
+    pub times_ms: Vec<GroupTime>,
     /// The cursor of the next page, or 0 if there is none. A page may be empty although others follow.
     pub next: u64,
     /// The earliest group time among the queried groups, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
     /// For `Local`: an upper bound on the age of the page, in ms, if one is known.
     pub staleness_ms: Option<u64>,
 }
@@ -88,10 +89,10 @@ pub struct KeyCount {
 
 impl KeyCount {
     /// Sums the statistics of several groups, each with the group time at which it was read, in ms.
-    fn of(counts: &[(Usage, u64)]) -> Self {
+    fn of(counts: &[(Usage, GroupTime)]) -> Self {
         let all = counts.iter().fold(Usage::default(), |all, (count, _)| all + *count);
-        let left_ms = |(count, time_ms): &(Usage, u64)| {
-            count.expiry_time_sum_ms.saturating_sub(u128::from(count.expiring) * u128::from(*time_ms))
+        let left_ms = |(count, time_ms): &(Usage, GroupTime)| {
+            count.expiry_time_sum_ms.saturating_sub(u128::from(count.expiring) * u128::from(time_ms.as_ms()))
         };
         let ttls_ms: u128 = counts.iter().map(left_ms).sum();
         let ttl_ms = (ttls_ms / u128::from(all.expiring.max(1))) as u64;
@@ -171,7 +172,7 @@ impl Reader {
         let range = QueryRange::all(scope);
         let count = |slots: &[SlotSpan], _| GroupQuery::Count(slots.to_vec());
         let (seen, _) = self.read_all(range, Consistency::Linearizable, count, deadline).await?;
-        let mut namespaces: BTreeMap<NamespaceId, Vec<(Usage, u64)>> = BTreeMap::new();
+        let mut namespaces: BTreeMap<NamespaceId, Vec<(Usage, GroupTime)>> = BTreeMap::new();
         for response in seen.into_iter().map(|seen| seen.reading) {
             let QueryOutput::Count(counts) = response.output else { continue };
             for (namespace, count) in
@@ -299,7 +300,7 @@ impl QueryRange {
 struct PageBuilder {
     rows: Vec<ScannedKey>,
     /// For each group response, its group time and (for a local read) its maximum staleness, in ms.
-    read_times: Vec<(u64, Option<u64>)>,
+    read_times: Vec<(GroupTime, Option<u64>)>,
 }
 
 impl PageBuilder {
@@ -320,7 +321,7 @@ impl PageBuilder {
     }
 
     fn finish(self, next: Option<Position>) -> Result<ScanPage, DecodeError> {
-        let time_ms = self.read_times.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(0);
+        let time_ms = self.read_times.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(GroupTime::ZERO);
         // A page is as old as the oldest of its parts. If the age of one part is unknown, so is the age of
         // the page.
         let ages: Option<Vec<u64>> = self.read_times.into_iter().map(|(_, age_ms)| age_ms).collect();
@@ -349,7 +350,7 @@ pub(crate) struct ScannedKey {
     key: Key,
     entry: Option<Entry>,
     /// The group time at which the key was read.
-    time_ms: u64,
+    time_ms: GroupTime,
 }
 
 impl QueryPlan {
@@ -385,7 +386,7 @@ impl QueryPlan {
 /// Also returns the position from which to continue. If a group did not reach the end of its slots, the
 /// merged page ends there: later keys of other groups are read again for a later page.
 pub(crate) fn merged(
-    pages: Vec<(KeyPage, u64)>,
+    pages: Vec<(KeyPage, GroupTime)>,
     end: Option<Position>,
     limit: usize,
 ) -> (Vec<ScannedKey>, Option<Position>) {

@@ -112,6 +112,7 @@ fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &Read
 #[cfg(test)]
 mod tests {
     use quorate_primitives::GroupId;
+    use quorate_primitives::time::GroupTime;
 
     use quorate_state::map::Revision;
 
@@ -127,7 +128,7 @@ mod tests {
                 entry: None,
                 revision: Revision(revision),
                 last_cross_group_commit: Revision(0),
-                time_ms: 9,
+                time_ms: GroupTime::from_ms(9),
                 consistency: Consistency::Linearizable,
                 staleness_ms: None,
             })

@@ -18,6 +18,7 @@ use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndex, ReadIndexRequest, wire};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::limits::{GROUPS_MAX, HEAVY_READ_BYTES};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId, mutant, task};
 use quorate_runtime::batching::{Batches, Execution};
 use quorate_runtime::client_memory::wait_for_evictions;
@@ -192,7 +193,7 @@ fn confirmed(input: &mut Decoder, query_count: usize) -> Result<Option<Confirmed
 fn read_if_light(
     replica: &Group,
     query: &GroupQuery,
-    time_ms: u64,
+    time_ms: GroupTime,
     work_bytes: &mut usize,
 ) -> Option<QueryResult> {
     if *work_bytes > HEAVY_READ_BYTES {

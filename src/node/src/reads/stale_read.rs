@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_group::{Group, GroupQuery, LeadershipProof, QueryResult};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::GROUPS_MAX;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::clock::boot_ms;
 use quorate_state::map::Revision;
@@ -29,7 +30,7 @@ use crate::rpc::GroupResponse;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Reached {
     /// The time of the group's replicated clock.
-    time_ms: u64,
+    time_ms: GroupTime,
     /// The value of the group's change counter.
     revision: Revision,
 }
@@ -49,7 +50,7 @@ impl MonotonicReads {
     pub(super) fn reached(&self, group: GroupId) -> Reached {
         let Some((time_ms, revision)) = self.0.get(group as usize) else { return Reached::default() };
         Reached {
-            time_ms: time_ms.load(Ordering::Acquire),
+            time_ms: GroupTime::from_ms(time_ms.load(Ordering::Acquire)),
             revision: Revision(revision.load(Ordering::Acquire)),
         }
     }
@@ -61,7 +62,7 @@ impl MonotonicReads {
             return false;
         }
         if let Some((time_ms, revision)) = self.0.get(group as usize) {
-            time_ms.fetch_max(reading.time_ms, Ordering::AcqRel);
+            time_ms.fetch_max(reading.time_ms.as_ms(), Ordering::AcqRel);
             revision.fetch_max(reading.revision.0, Ordering::AcqRel);
         }
         true

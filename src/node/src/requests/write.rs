@@ -196,12 +196,13 @@ mod tests {
     use std::time::Duration;
 
     use quorate_primitives::outcome::Outcome;
+    use quorate_primitives::time::GroupTime;
 
     use super::*;
 
     /// Returns the result of a single write that got this response, or `None` if it must be retried.
     fn result(response: Result<Reply>, deadline: Instant) -> Option<Result<WriteOk>> {
-        let replies = response.map(|reply| Replies { time_ms: 5, replies: vec![reply] });
+        let replies = response.map(|reply| Replies { time_ms: GroupTime::from_ms(5), replies: vec![reply] });
         final_result(1, replies, deadline)
     }
 
@@ -217,7 +218,7 @@ mod tests {
     fn other_write_results_are_final() {
         let later = Instant::now() + Duration::from_secs(60);
         let reply = Reply::Rejected(Rejection::Missing);
-        let rejected = WriteOk { group: 1, time_ms: 5, reply: reply.clone() };
+        let rejected = WriteOk { group: 1, time_ms: GroupTime::from_ms(5), reply: reply.clone() };
         assert_eq!(result(Ok(reply), later), Some(Ok(rejected)));
         let unknown = Error::unknown(ErrorKind::Timeout, "late");
         assert_eq!(result(Err(unknown.clone()), later), Some(Err(unknown)));

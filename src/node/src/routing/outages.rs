@@ -119,7 +119,7 @@ impl Router {
         // has aborted the transaction by then. The first requests that met the lock have not timed out yet,
         // so they too get the error that names the cause.
         let stall_timeout = self.with_round_trips(self.request_timeout() / 2);
-        let stalled_ms = replica.now_ms().saturating_sub(stall_timeout.as_millis() as u64);
+        let stalled_ms = replica.now_ms().minus_ms(stall_timeout.as_millis() as u64);
         let map = replica.map().read();
         for (id, participants) in map.txns().prepared_by(stalled_ms) {
             let is_lost = |&&group: &&GroupId| {

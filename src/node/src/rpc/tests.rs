@@ -15,6 +15,7 @@ use quorate_group::{
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::Key;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
     Condition, Content, ProposalId, ProposalTag, Rejection, Replies, Reply, Sender, Written, put_replies,
 };
@@ -47,9 +48,9 @@ fn entry() -> impl Strategy<Value = Entry> {
             value,
             content: Content::Text,
             version,
-            expiry_time,
-            created_ms,
-            modified_ms,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            created_ms: GroupTime::from_ms(created_ms),
+            modified_ms: GroupTime::from_ms(modified_ms),
         },
     )
 }
@@ -100,7 +101,12 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
     let change =
         (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| PositionedChange {
             position: index,
-            change: ChangeRecord { kind: what, version, revision: Revision(!version), time_ms: version },
+            change: ChangeRecord {
+                kind: what,
+                version,
+                revision: Revision(!version),
+                time_ms: GroupTime::from_ms(version),
+            },
         });
     (vec(change, 0..4), change_position(), any::<u64>()).prop_map(|(changes, end, version)| ChangesPage {
         changes,
@@ -119,7 +125,9 @@ fn read() -> impl Strategy<Value = GroupRead> {
 fn response() -> impl Strategy<Value = GroupResponse> {
     let keys = vec(lookup(), 0..5).prop_map(QueryOutput::Keys);
     let page = (vec((key(), option::of(entry())), 0..5), option::of(position()), option::of(any::<u64>()))
-        .prop_map(|(found, next, expiry_time)| QueryOutput::Page(KeyPage { found, next, expiry_time }));
+        .prop_map(|(found, next, expiry_time)| {
+            QueryOutput::Page(KeyPage { found, next, expiry_time: expiry_time.map(GroupTime::from_ms) })
+        });
     let count =
         any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], expiry_time_sum_ms)| {
             Usage { keys, bytes, lock_bytes, expiring, expiry_time_sum_ms }
@@ -132,7 +140,7 @@ fn response() -> impl Strategy<Value = GroupResponse> {
         |(time_ms, version, findings, staleness_ms)| GroupResponse {
             reading: QueryResult {
                 epochs: Default::default(),
-                time_ms,
+                time_ms: GroupTime::from_ms(time_ms),
                 revision: Revision(version),
                 last_commit: Revision(version / 2),
                 output: findings,
@@ -150,7 +158,13 @@ fn single_reply() -> impl Strategy<Value = Reply> {
     let written = (any::<u64>(), any::<bool>(), option::of(any::<u64>()), option::of(bytes()), any::<u64>());
     prop_oneof![
         written.prop_map(|(version, created, expiry_time, value, len)| {
-            Reply::Written(Written { version, created, expiry_time, value, len })
+            Reply::Written(Written {
+                version,
+                created,
+                expiry_time: expiry_time.map(GroupTime::from_ms),
+                value,
+                len,
+            })
         }),
         (any::<bool>(), any::<u64>()).prop_map(|(deleted, version)| Reply::Deleted { deleted, version }),
         Just(Reply::Done),
@@ -162,7 +176,8 @@ fn single_reply() -> impl Strategy<Value = Reply> {
 }
 
 fn replies() -> impl Strategy<Value = Replies> {
-    (any::<u64>(), vec(reply(), 0..5)).prop_map(|(time_ms, replies)| Replies { time_ms, replies })
+    (any::<u64>(), vec(reply(), 0..5))
+        .prop_map(|(time_ms, replies)| Replies { time_ms: GroupTime::from_ms(time_ms), replies })
 }
 
 fn declined() -> impl Strategy<Value = Declined> {

@@ -38,6 +38,7 @@ use quorate_config::online::{self, Capacity, Overrides};
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_config::{Config, units};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_transport::peer::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
@@ -308,8 +309,8 @@ impl Storage {
 
     /// Returns the group time (the group's replicated clock, by which keys expire) now, in ms, as this node
     /// estimates it, or 0 if it has no replica of the group.
-    pub fn time_of(&self, group: GroupId) -> u64 {
-        self.replicas.get(group).map_or(0, |replica| replica.now_ms())
+    pub fn time_of(&self, group: GroupId) -> GroupTime {
+        self.replicas.get(group).map_or(GroupTime::ZERO, |replica| replica.now_ms())
     }
 
     /// Returns whether this node has a replica of a group.

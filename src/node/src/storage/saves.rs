@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::clock::wall_ms;
 use tokio::sync::oneshot;
@@ -46,7 +47,7 @@ pub enum SaveError {
 pub struct SaveStatus {
     /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. If
     /// dumps are configured, only requested saves count. At first it is the time at which the node started.
-    pub saved_ms: u64,
+    pub saved_ms: UnixTime,
     /// How long the current save has been running, if there is one.
     pub running_for: Option<Duration>,
     /// The duration of the last save, if there was one.
@@ -64,7 +65,7 @@ pub struct SaveStatus {
 /// What the node remembers of its saves. `SaveStatus` describes the fields.
 #[derive(Debug)]
 pub(super) struct Saves {
-    saved_ms: u64,
+    saved_ms: UnixTime,
     /// When the running save began, or `None` if none is running.
     started_at: Option<Instant>,
     last_took: Option<Duration>,
@@ -80,7 +81,7 @@ impl Saves {
     /// Counts the automatic snapshots as a save at `oldest_ms`, the time of the oldest of them. Clients
     /// detect the end of a requested save by watching `saved_ms`, so it does not change while one is
     /// running.
-    fn observe(&mut self, oldest_ms: u64) {
+    fn observe(&mut self, oldest_ms: UnixTime) {
         if self.started_at.is_none() && oldest_ms > self.saved_ms {
             self.saved_ms = oldest_ms;
             self.has_failed = false;
@@ -151,9 +152,9 @@ impl Storage {
     /// Returns the Unix time of the oldest snapshot, in ms, or 0 if a group has taken none. It is also 0 if
     /// dumps are configured: automatic snapshots write no dump, so a backup job that waits for `LASTSAVE`
     /// would copy the previous one.
-    fn oldest_snapshot_ms(&self) -> u64 {
+    fn oldest_snapshot_ms(&self) -> UnixTime {
         let times = self.data_groups().map(|group| self.snapshots.saved_ms(group.id()));
-        times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(0)
+        times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(UnixTime::ZERO)
     }
 
     /// Renames the synced file `finished` to `dump`. The fingerprint of the new file is recorded first, so

@@ -37,6 +37,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
+use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, blocking};
 use quorate_runtime::clock::wall_ms;
 use quorate_snapshots::disk_bytes_for;
@@ -63,7 +64,7 @@ struct LastSnapshot {
     map_bytes_min: u64,
     /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node
     /// started.
-    saved_ms: u64,
+    saved_ms: UnixTime,
 }
 
 /// A snapshot that the policy requires.
@@ -97,7 +98,7 @@ impl Snapshots {
             failures: 0,
             took: Duration::ZERO,
             map_bytes_min: map_bytes,
-            saved_ms: 0,
+            saved_ms: UnixTime::ZERO,
         };
         let mut all = self.taken.lock();
         let taken = all.entry(group).or_insert(none);
@@ -129,8 +130,8 @@ impl Snapshots {
     }
 
     /// Returns the Unix time at which a group's last snapshot was complete, in ms, or 0 if it has taken none.
-    pub(super) fn saved_ms(&self, group: GroupId) -> u64 {
-        self.taken.lock().get(&group).map_or(0, |taken| taken.saved_ms)
+    pub(super) fn saved_ms(&self, group: GroupId) -> UnixTime {
+        self.taken.lock().get(&group).map_or(UnixTime::ZERO, |taken| taken.saved_ms)
     }
 
     /// Returns the stored bytes of the current snapshots, as last measured.

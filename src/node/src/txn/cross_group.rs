@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use quorate_api::error::{Error, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
     Branch, Command, Condition, Idempotent, LockValue, MoveElement, Rejection, Reply, StoreResult, Txn,
 };
@@ -104,7 +105,8 @@ impl Coordinator {
             .collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
 
-        let mut scratch = optimistic.begin_attempt(found.first().map_or(0, |found| found.time_ms));
+        let mut scratch =
+            optimistic.begin_attempt(found.first().map_or(GroupTime::ZERO, |found| found.time_ms));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
             // The read has omitted the elements of a large collection. They are fetched unless the command
@@ -219,7 +221,7 @@ impl OptimisticWork for DependentWrite<'_> {
             (Reply::Many(replies), Reply::Branched { succeeded, .. }) if branch.is_some() => {
                 Reply::Branched { succeeded, replies }
             }
-            (Reply::Many(_), reply) => reply.shifted(written.time_ms.wrapping_sub(scratch.time_ms()) as i64),
+            (Reply::Many(_), reply) => reply.shifted(written.time_ms.ms_ahead_of(scratch.time_ms())),
             (stored_or_rejected, _) => stored_or_rejected,
         };
         Ok(Attempted::Done(WriteOk { reply, ..written }))
@@ -243,7 +245,7 @@ async fn commit_with_record(
     once: &Idempotent,
     txn: &Txn,
     result: Reply,
-    dry_run_ms: Option<u64>,
+    dry_run_ms: Option<GroupTime>,
     optimistic: &mut OptimisticTxn<'_>,
 ) -> Result<Option<WriteOk>> {
     let store = StoreResult { time_ms: dry_run_ms, ..record_of(once, result) };

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use quorate_primitives::GroupId;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Rejection, Replies, Reply, StoreResult, Txn, TxnId};
 use tokio::time::Instant;
 
@@ -89,7 +90,7 @@ impl IdempotentTxn<'_> {
             store.time_ms = prepared.values().next().map(|response| response.time_ms);
             let mut by_index = BTreeMap::new();
             for (other, response) in prepared {
-                let by_ms = store.time_ms.unwrap_or(0).wrapping_sub(response.time_ms).cast_signed();
+                let by_ms = store.time_ms.unwrap_or(GroupTime::ZERO).ms_ahead_of(response.time_ms);
                 for (&index, reply) in shares[other].indexes.iter().zip(&response.replies) {
                     by_index.insert(index, reply.clone().shifted(by_ms));
                 }

@@ -42,6 +42,7 @@ use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_primitives::key::Key;
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, mutant};
 use quorate_runtime::random;
 use quorate_state::command::{Command, DelegatedResult, MoveElement, Rejection, Replies, Reply, Txn, TxnId};
@@ -294,18 +295,18 @@ impl Coordinator {
 
     /// Returns a recent lower bound on a group's time (its replicated clock), in ms. Each prepare contains
     /// this time, because a group rejects a prepare that is older than its records of aborts.
-    async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
+    async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<GroupTime, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {
             // A group that is down is always probed. The failed probe then ends the attempt before it has
             // locked keys in the other groups.
-            Some(time_ms) if time_ms > 0 && !self.router.is_down(group) => Ok(time_ms),
+            Some(time_ms) if time_ms > GroupTime::ZERO && !self.router.is_down(group) => Ok(time_ms),
             _ => self.probe(group, deadline.min(self.probe_deadline())).await,
         }
     }
 
     /// Checks that a group is available, and returns its time in ms.
-    async fn probe(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
+    async fn probe(&self, group: GroupId, deadline: Instant) -> Result<GroupTime, Failure> {
         self.read_time(group, deadline).await.map_err(|error| Failure::Leaderless(group, error))
     }
 
@@ -316,7 +317,7 @@ impl Coordinator {
     }
 
     /// Reads the time of a group from its leader, in ms.
-    pub(crate) async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {
+    pub(crate) async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<GroupTime> {
         let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::<Key>::Keys(Vec::new()));
         // Boxing keeps the state of a read out of the future of every transaction.
         let response = Box::pin(self.reader.read_group(read, deadline)).await.map_err(not_applied)?;
@@ -340,7 +341,7 @@ fn last_reply(mut replies: Vec<Reply>, group: GroupId) -> Result<Reply> {
 }
 
 fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {
-    WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) }
+    WriteOk { group, time_ms: GroupTime::ZERO, reply: Reply::Rejected(rejection) }
 }
 
 /// Converts the error of an attempt that is known not to commit, so that it reports that nothing was

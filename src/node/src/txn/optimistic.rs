@@ -10,6 +10,7 @@
 
 use quorate_api::error::{Error, Result};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::DryRun;
 use tokio::time::Instant;
@@ -100,7 +101,7 @@ impl<'a> OptimisticTxn<'a> {
     }
 
     /// Begins an attempt. Returns its empty dry run, whose clock stands at `time_ms`.
-    pub fn begin_attempt(&self, time_ms: u64) -> DryRun {
+    pub fn begin_attempt(&self, time_ms: GroupTime) -> DryRun {
         let metadata = self.coordinator.router.metadata();
         let ttl_policies = metadata.as_ref().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
         let mut scratch = DryRun::new(time_ms, &ttl_policies);

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, mutant, task};
 use quorate_state::command::{Command, MoveElement, Prepare, Rejection, Replies, Reply, TxnId};
 use tokio::runtime::Handle;
@@ -72,7 +73,7 @@ pub(super) struct Prepares<'a> {
     id: TxnId,
     /// A time that each participant's replicated clock had reached before the first prepare, in ms. A group
     /// rejects a prepare whose time is too old, because its record of an abort may have expired since.
-    start_times: BTreeMap<GroupId, u64>,
+    start_times: BTreeMap<GroupId, GroupTime>,
     locking: Locking,
     deadline: Deadline,
     /// Keeps the groups' leaders from resolving the transaction as overdue. `None` once the outcome is
@@ -252,7 +253,7 @@ impl<'a> Prepares<'a> {
         let prepare = Command::Prepare(Prepare {
             id: self.id,
             participants: self.participants(),
-            start_ms: self.start_times.get(&group).copied().unwrap_or(0),
+            start_ms: self.start_times.get(&group).copied().unwrap_or_default(),
             // The commands of a round come from independent pipelines, so each has its own limit on
             // replies.
             is_pipeline: is_round,

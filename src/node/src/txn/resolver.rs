@@ -219,7 +219,7 @@ impl Resolver {
     /// unavailable participant of one does not delay the others.
     fn resolve_overdue(self: &Arc<Self>, replica: &Group, age: Duration) {
         let group = replica.id();
-        let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
+        let before_ms = replica.now_ms().minus_ms(age.as_millis() as u64);
         let overdue = replica.map().read().overdue(before_ms);
 
         let mut decided = Vec::new();

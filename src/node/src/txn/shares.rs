@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_api::error::{Error, Result};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
     Command, Condition, Delegated, DelegatedResult, ProposalTag, Replies, Reply, Txn, TxnId,
 };
@@ -115,7 +116,8 @@ pub(super) fn total_bytes(shares: &Shares) -> usize {
 /// Merges the groups' replies into command order. Each group has its own clock, so the times in the replies
 /// are converted to that of the last group.
 pub(super) fn merge_replies(mut responses: BTreeMap<GroupId, Replies>, shares: &Shares) -> Result<WriteOk> {
-    let (group, time_ms) = responses.last_key_value().map_or((0, 0), |(&group, last)| (group, last.time_ms));
+    let (group, time_ms) =
+        responses.last_key_value().map_or((0, GroupTime::ZERO), |(&group, last)| (group, last.time_ms));
     // Each command belongs to one share, so all of these are overwritten.
     let mut all = vec![Reply::Done; shares.values().map(|share| share.indexes.len()).sum()];
     for (&group, share) in shares {
@@ -123,7 +125,7 @@ pub(super) fn merge_replies(mut responses: BTreeMap<GroupId, Replies>, shares: &
         if response.replies.len() < share.indexes.len() {
             return Err(missing_reply(group));
         }
-        let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
+        let by_ms = time_ms.ms_ahead_of(response.time_ms);
         for (&index, reply) in share.indexes.iter().zip(response.replies) {
             all[index] = reply.shifted(by_ms);
         }
@@ -142,7 +144,8 @@ mod tests {
 
         // Group 1 has two commands and group 2 has one. `counts` says how many replies each group returns.
         let merge = |counts: &[(GroupId, usize)]| {
-            let replies = |count| Replies { time_ms: 0, replies: vec![Reply::Found(None); count] };
+            let replies =
+                |count| Replies { time_ms: GroupTime::ZERO, replies: vec![Reply::Found(None); count] };
             let responses = counts.iter().map(|&(group, count)| (group, replies(count))).collect();
             merge_replies(responses, &shares).map(|written| written.reply)
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::{MirroredState, StateRank};
+use quorate_primitives::time::GroupTime;
 use tokio::time::Instant;
 
 use crate::support::{Cluster, Namespace, Redis, request};
@@ -113,7 +114,7 @@ async fn lock_outlives_its_copy_in_a_mirrored_cluster() {
 
     // The other cluster reports this state for a copy that has expired there.
     let other = Bytes::from_static(b"other");
-    let rank = StateRank { time_ms: u64::MAX / 2, cluster: other.clone(), version: 0 };
+    let rank = StateRank { time_ms: GroupTime::from_ms(u64::MAX / 2), cluster: other.clone(), version: 0 };
     let absent = |key: &'static str| (Bytes::from(key), MirroredState::Absent(Some(rank.clone()), 0));
     let states = vec![absent("lock:job"), absent("plain")];
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -73,7 +73,7 @@ async fn unix_times_are_read_back_exactly() {
     let mut cluster = Cluster::of_with(3, |config| config.groups = 2).await;
 
     // A whole second, so that the commands that take seconds set the same time.
-    let at_ms = (wall_ms() / 1000 + 1000) * 1000;
+    let at_ms = (wall_ms().as_ms() / 1000 + 1000) * 1000;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let mut reads = Vec::new();
     for key in write(&mut redis, "key", KEY_WRITES, at_ms).await {

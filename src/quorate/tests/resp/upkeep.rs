@@ -22,7 +22,7 @@ async fn saves_take_snapshots_of_every_replica() {
     assert_eq!(redis.call("SAVE").await, "+OK");
     assert!(storage.replicas.all().iter().all(|replica| replica.status().view(false).snapshot.is_some()));
     assert!(storage.save_status().saved_ms > started_ms);
-    assert_eq!(redis.call("LASTSAVE").await, format!(":{}", storage.save_status().saved_ms / 1000));
+    assert_eq!(redis.call("LASTSAVE").await, format!(":{}", storage.save_status().saved_ms.as_ms() / 1000));
 
     assert_eq!(redis.call("SET c 3").await, "+OK");
     assert_eq!(redis.call("BGSAVE SCHEDULE").await, "+Background saving started");

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{CopiedKey, Entry};
@@ -14,7 +15,15 @@ fn unfinished_chunk(id: u128) -> Vec<u8> {
     let value = Bytes::from(vec![7; 1 << 20]);
     let len = value.len() as u64;
     let content = Content::Octets;
-    let entry = Entry { value, len, content, version: 1, expiry_time: None, created_ms: 0, modified_ms: 0 };
+    let entry = Entry {
+        value,
+        len,
+        content,
+        version: 1,
+        expiry_time: None,
+        created_ms: GroupTime::ZERO,
+        modified_ms: GroupTime::ZERO,
+    };
     let key = CopiedKey { key: Key::new(1, b"k").unwrap(), entry: Some(entry), is_lock: false };
     let chunk = ImportChunk::split(TxnId(id), key, 256 << 10).next().unwrap();
     ImportChunk { stored_bytes: 1, ..chunk }.encode()

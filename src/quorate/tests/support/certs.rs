@@ -10,13 +10,13 @@ use tempfile::TempDir;
 
 /// Returns a validity period from an hour ago until a day from now.
 pub(crate) fn today() -> Validity {
-    let now_s = wall_ms() / 1000;
+    let now_s = wall_ms().as_ms() / 1000;
     Validity { not_before_s: now_s - 3600, not_after_s: now_s + 86_400 }
 }
 
 /// Returns a validity period that ended an hour ago.
 pub(crate) fn yesterday() -> Validity {
-    let now_s = wall_ms() / 1000;
+    let now_s = wall_ms().as_ms() / 1000;
     Validity { not_before_s: now_s - 86_400, not_after_s: now_s - 3600 }
 }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use futures_util::future::join_all;
 use quorate_config::Config;
+use quorate_primitives::time::UnixTime;
 use quorate_transport::tls::Security;
 use quorate_transport::tls::ca::{CertificatePurpose, Validity};
 
@@ -63,7 +64,7 @@ async fn expiry_is_that_of_the_ca_in_use() {
         assert_eq!(metric(&certs.dialer(), server.http, &name).await, soon.not_after_s);
     }
     let nodes = server.node.status().nodes().await.unwrap();
-    assert_eq!(nodes[0].certificate_expires_ms, Some(soon.not_after_s * 1000));
+    assert_eq!(nodes[0].certificate_expires_ms, Some(UnixTime::from_ms(soon.not_after_s * 1000)));
     cluster.stop().await;
 }
 

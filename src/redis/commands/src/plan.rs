@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use quorate_primitives::Few;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{AcquireLock, Command, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
@@ -29,7 +30,7 @@ pub struct Context {
     pub value_bytes_max: usize,
     /// The wall clock when the command was read, as a Unix timestamp in ms. It does not decide whether
     /// an absolute expiry time has passed, because the leader's clock may differ.
-    pub wall_ms: u64,
+    pub wall_ms: UnixTime,
     /// A random seed, new for each command.
     pub seed: u64,
     /// The id of the connection's user, which scopes its idempotency keys (the ids by which retried writes
@@ -171,7 +172,7 @@ pub struct ReadResult {
     /// The entry. `None` if the key is absent or expired.
     pub entry: Option<Entry>,
     /// The group time (the group's replicated clock, by which keys expire) of the read, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
 }
 
 /// The result of a command that was applied. Its reply may be a rejection, which changed nothing.
@@ -180,7 +181,7 @@ pub struct Applied {
     /// The reply of the command.
     pub reply: Reply,
     /// The group time when the command was applied, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
 }
 
 type ReadReplyFn = dyn FnOnce(&Context, &mut [ReadResult]) -> Value + Send;

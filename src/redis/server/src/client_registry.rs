@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
+use quorate_primitives::time::BootTime;
 use quorate_runtime::client_memory::{ClientAccount, ClientMemory};
 use quorate_runtime::clock::boot_ms;
 use tokio::sync::{Notify, watch};
@@ -68,7 +69,7 @@ pub(crate) struct RespClient {
     /// blocked.
     unblocked: watch::Sender<Option<Value>>,
     /// When the client connected, and when it last sent commands, in ms since the machine booted.
-    connected_ms: u64,
+    connected_ms: BootTime,
     last_ms: AtomicU64,
     /// The last command's index in the command table, or `NO_COMMAND`.
     last_command: AtomicUsize,
@@ -101,8 +102,8 @@ impl RespClient {
     }
 
     /// Records client activity. `index` is the last command's index in the command table.
-    pub(crate) fn record_command(&self, index: Option<usize>, now_ms: u64) {
-        self.last_ms.store(now_ms, Relaxed);
+    pub(crate) fn record_command(&self, index: Option<usize>, now_ms: BootTime) {
+        self.last_ms.store(now_ms.as_ms(), Relaxed);
         self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
     }
 
@@ -174,7 +175,7 @@ impl RespClient {
     }
 
     pub(crate) fn age_seconds(&self) -> u64 {
-        boot_ms().saturating_sub(self.connected_ms) / 1000
+        boot_ms().ms_since(self.connected_ms) / 1000
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
@@ -193,7 +194,7 @@ impl RespClient {
     /// Returns the connection's line of `CLIENT LIST`. Its `fd` and `redir` fields are always -1.
     pub(crate) fn info_line(&self) -> String {
         let Self { id, addr, local, .. } = self;
-        let idle = boot_ms().saturating_sub(self.last_ms.load(Relaxed)) / 1000;
+        let idle = boot_ms().ms_since(BootTime::from_ms(self.last_ms.load(Relaxed))) / 1000;
         let queued = self.queued.load(Relaxed);
 
         // Redis's flags: blocked, in `MULTI`, Pub/Sub subscriber, or none of these.
@@ -263,7 +264,7 @@ impl Clients {
             changed: Notify::new(),
             unblocked: watch::Sender::new(None),
             connected_ms: boot_ms(),
-            last_ms: AtomicU64::new(boot_ms()),
+            last_ms: AtomicU64::new(boot_ms().as_ms()),
             last_command: AtomicUsize::new(NO_COMMAND),
         });
         self.open.lock().insert(client.id, client.clone());

@@ -93,7 +93,7 @@ pub(crate) async fn stored_key_statistic(
     let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     match node.read_many(vec![read], deadline).await.pop().transpose()? {
         Some(ReadOk { entry: Some(entry), time_ms, .. }) => {
-            key_statistic(node, key, statistic, time_ms.saturating_sub(entry.modified_ms)).await
+            key_statistic(node, key, statistic, time_ms.ms_since(entry.modified_ms)).await
         }
         _ => Ok(Value::Null),
     }

@@ -14,6 +14,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::time::UnixTime;
 
 use crate::acl::rules::may_subscribe;
 use crate::command_table::{self, CommandKind, ServerCommand, TopicKind};
@@ -82,14 +83,16 @@ fn may_see_arguments(caller: &Caller, spec: &Spec, namespace: NamespaceId) -> bo
 /// Encodes a command as a simple string in the format of Redis. All but the first `visible` arguments are
 /// redacted.
 fn format_line(
-    wall_ms: u64,
+    wall_ms: UnixTime,
     namespace: NamespaceId,
     addr: SocketAddr,
     frame: &Frame,
     visible: usize,
 ) -> Bytes {
     // Redis shows the time with six decimals, but only milliseconds are available here.
-    let mut line = format!("+{}.{:03}000 [{namespace} {addr}]", wall_ms / 1000, wall_ms % 1000).into_bytes();
+    let mut line =
+        format!("+{}.{:03}000 [{namespace} {addr}]", wall_ms.as_ms() / 1000, wall_ms.as_ms() % 1000)
+            .into_bytes();
     for (index, argument) in frame.iter().enumerate() {
         if line.len() >= MONITOR_LINE_BYTES_MAX {
             line.extend(format!(" \"... ({} more arguments)\"", frame.len() - index).bytes());
@@ -133,7 +136,7 @@ mod tests {
     /// Formats a command at 5.007 s in database 2. All but the first `visible` arguments are redacted.
     fn line(frame: &Frame, visible: usize) -> String {
         let addr = SocketAddr::from(([10, 0, 0, 7], 4000));
-        String::from_utf8(format_line(5007, 2, addr, frame, visible).to_vec()).unwrap()
+        String::from_utf8(format_line(UnixTime::from_ms(5007), 2, addr, frame, visible).to_vec()).unwrap()
     }
 
     #[test]

@@ -88,14 +88,21 @@ fn truncate_lossy(bytes: &[u8], bytes_max: usize) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use quorate_api::error::ErrorKind;
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::Reply;
 
     use super::*;
 
     #[track_caller]
     fn assert_outcome(results: &[Result<WriteOk>], expected: Option<Outcome>) {
-        let context =
-            Context { namespace: 0, databases: 1, value_bytes_max: 1, wall_ms: 0, seed: 0, caller: 0 };
+        let context = Context {
+            namespace: 0,
+            databases: 1,
+            value_bytes_max: 1,
+            wall_ms: UnixTime::ZERO,
+            seed: 0,
+            caller: 0,
+        };
         let builder = WriteReplyBuilder::new(|_, _| Value::Simple("OK"));
         let outcome = match write_reply(&context, results.iter().cloned(), builder) {
             Value::Error(text) if text.starts_with("UNKNOWN") => Some(Outcome::Unknown),
@@ -107,7 +114,7 @@ mod tests {
 
     #[test]
     fn partially_applied_write_is_unknown() {
-        let done = || Ok(WriteOk { group: 1, time_ms: 1, reply: Reply::Done });
+        let done = || Ok(WriteOk { group: 1, time_ms: GroupTime::from_ms(1), reply: Reply::Done });
         let refused = || Err(Error::not_applied(ErrorKind::NoLeader, "d"));
         let unknown = || Err(Error::unknown(ErrorKind::Timeout, "d"));
         assert_outcome(&[done(), done()], None);

@@ -26,6 +26,7 @@ use quorate_config::Consistency;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_primitives::Few;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::client_memory::MemoryCharge;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_runtime::{clock, random};
@@ -163,7 +164,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
                     *slot = QueuedReply::Ready(reply);
                 }
             }
-            (Vec::new(), 0)
+            (Vec::new(), GroupTime::ZERO)
         })
     };
 
@@ -425,10 +426,10 @@ async fn apply(
     call: &mut Call<'_>,
     txn: Txn,
     pending: &mut [QueuedReply],
-) -> Result<Option<(Vec<Reply>, u64)>, Value> {
+) -> Result<Option<(Vec<Reply>, GroupTime)>, Value> {
     if txn.commands.is_empty() && txn.watched.is_empty() {
         publish(call.node, None, pending).await;
-        return Ok(Some((Vec::new(), 0)));
+        return Ok(Some((Vec::new(), GroupTime::ZERO)));
     }
     let is_tracking = call.session.tracking.is_some();
     let first_key = |command: &Command| command.keys().next().cloned();
@@ -470,7 +471,7 @@ async fn build_replies(
     call: &mut Call<'_>,
     pending: Vec<(Option<usize>, QueuedReply)>,
     replies: Vec<Reply>,
-    time_ms: u64,
+    time_ms: GroupTime,
     started_ns: u64,
 ) -> Value {
     let mut replies = replies.into_iter();
@@ -523,7 +524,7 @@ async fn build_replies(
 async fn build_read_reply(
     call: &Call<'_>,
     found: Few<Reply>,
-    time_ms: u64,
+    time_ms: GroupTime,
     builder: ReadReplyBuilder,
 ) -> Value {
     if call.session.client.is_gone() {
@@ -542,7 +543,7 @@ async fn build_read_reply(
 pub(crate) fn read_reply(
     context: &Context,
     replies: impl Iterator<Item = Reply>,
-    time_ms: u64,
+    time_ms: GroupTime,
     builder: ReadReplyBuilder,
 ) -> Value {
     let found = replies.map(|reply| match reply {

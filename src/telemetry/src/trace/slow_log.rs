@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::time::{BootTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::{boot_ms, wall_ms};
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,8 @@ pub struct SlowLogEntry {
     /// The node that received the request.
     pub node: u64,
     /// When the operation ended, as Unix time in ms.
-    pub at_ms: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    pub at_ms: UnixTime,
     /// The duration, without the time spent blocked.
     pub took_ms: f64,
     /// The request's id.
@@ -293,9 +295,9 @@ struct LineLimiter {
 impl LineLimiter {
     /// Tries to acquire a permit to log a line at `now_ms`. Returns how many lines were dropped before it, or
     /// `None` if this one must be dropped too.
-    fn try_acquire(&mut self, now_ms: u64) -> Option<u64> {
-        if now_ms / 1000 != self.second {
-            (self.second, self.logged) = (now_ms / 1000, 0);
+    fn try_acquire(&mut self, now_ms: BootTime) -> Option<u64> {
+        if now_ms.as_ms() / 1000 != self.second {
+            (self.second, self.logged) = (now_ms.as_ms() / 1000, 0);
         }
         if self.logged == SLOW_LINES_PER_SECOND_MAX {
             self.dropped += 1;
@@ -363,10 +365,16 @@ mod tests {
         // The argument is the time in ms. The result is the number of lines that were dropped before this
         // one, or `None` if this one is dropped.
         for _ in 0..SLOW_LINES_PER_SECOND_MAX {
-            assert_eq!(lines.try_acquire(1_000), Some(0));
+            assert_eq!(lines.try_acquire(BootTime::from_ms(1_000)), Some(0));
         }
-        assert_eq!((lines.try_acquire(1_500), lines.try_acquire(1_999)), (None, None));
-        assert_eq!((lines.try_acquire(2_000), lines.try_acquire(2_000)), (Some(2), Some(0)));
+        assert_eq!(
+            (lines.try_acquire(BootTime::from_ms(1_500)), lines.try_acquire(BootTime::from_ms(1_999))),
+            (None, None)
+        );
+        assert_eq!(
+            (lines.try_acquire(BootTime::from_ms(2_000)), lines.try_acquire(BootTime::from_ms(2_000))),
+            (Some(2), Some(0))
+        );
     }
 
     #[test]

@@ -18,6 +18,7 @@ use quorate_cli_io::signals::Signals;
 use quorate_cli_io::text_format::plural;
 use quorate_http::entry_json;
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
@@ -333,7 +334,7 @@ impl RunningImport<'_, '_> {
 }
 
 /// Returns whether the entry is a hash whose fields have all expired at `time_ms`.
-fn is_emptied_by(entry: &Entry, time_ms: u64) -> bool {
+fn is_emptied_by(entry: &Entry, time_ms: GroupTime) -> bool {
     let Content::Collection(Collection::Hash(hash)) = &entry.content else { return false };
     hash.iter().all(|(field, _)| hash.expiry_time(field).is_some_and(|expiry_time| expiry_time <= time_ms))
 }
@@ -347,11 +348,12 @@ fn is_large(entry: &Entry) -> bool {
 fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -> Option<&'static str> {
     let tolerance_ms = IMPORT_TTL_TOLERANCE.as_millis() as u64;
 
-    let source_ttl =
-        source.and_then(|entry| entry.expiry_time).map(|expiry_time| expiry_time.saturating_sub(wall_ms()));
+    let source_ttl = source
+        .and_then(|entry| entry.expiry_time)
+        .map(|expiry_time| expiry_time.as_unix_time().ms_since(wall_ms()));
     let target_ttl = target.as_ref().and_then(|entry| entry["expires_in_ms"].as_u64());
     let is_expiring = |ttl: Option<u64>| ttl.is_some_and(|ttl| ttl <= tolerance_ms);
-    let soon_ms = wall_ms() + tolerance_ms;
+    let soon_ms = wall_ms().plus_ms(tolerance_ms).as_group_time();
 
     let (source, target) = match (source, target) {
         (None, None) => return None,

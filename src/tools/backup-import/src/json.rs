@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quorate_api::types::{ContentTypeError, content_of};
 use quorate_http::json_value;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::collection::{Collection, Dict, PagedList, SortedSet};
 use quorate_state::command::{Content, Tags};
@@ -35,7 +36,7 @@ struct Line<'a> {
     content_type: Option<String>,
     #[serde(default)]
     tags: Vec<String>,
-    expires_at_ms: Option<u64>,
+    expires_at_ms: Option<UnixTime>,
     /// The remaining TTL. `expires_at_ms` takes precedence over it.
     expires_in_ms: Option<u64>,
     /// An alternative to `expires_in_ms`, used only if that is absent.
@@ -55,7 +56,7 @@ pub(crate) fn parse_line(line: &[u8]) -> anyhow::Result<CopiedKey> {
         (None, None) => bail!("`key` is missing"),
     };
     let left_ms = line.expires_in_ms.or(line.ttl_ms);
-    let expiry_time = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
+    let expiry_time = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().plus_ms(left_ms)));
     let (value, content) = value(&line)?;
     let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())?;
     if !tags.is_empty() && matches!(content, Content::Collection(_)) {

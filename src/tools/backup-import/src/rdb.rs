@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::progress::Counter;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
@@ -72,11 +73,12 @@ pub(crate) fn entry(
     key: &[u8],
     value: Bytes,
     content: Content,
-    expiry_time: Option<u64>,
+    expiry_time: Option<UnixTime>,
 ) -> anyhow::Result<CopiedKey> {
     let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| anyhow!(describe_overlong(key)))?;
     let len = value.len() as u64;
-    let now_ms = wall_ms();
+    let now_ms = wall_ms().as_group_time();
+    let expiry_time = expiry_time.map(UnixTime::as_group_time);
     let entry =
         Entry { value, len, content, version: 0, expiry_time, created_ms: now_ms, modified_ms: now_ms };
     Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
@@ -86,6 +88,7 @@ pub(crate) fn entry(
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use quorate_primitives::time::GroupTime;
     use quorate_state::collection::Collection;
     use serde_json::{Value, json};
 
@@ -219,15 +222,18 @@ mod tests {
     #[test]
     fn expired_fields_are_dropped_and_the_others_keep_their_expiry_times() {
         let mut hash = quorate_state::collection::Hash::default();
-        let later_ms = wall_ms() + 3_600_000;
-        for (field, expiry_time_ms) in [("gone", 1), ("later", later_ms)] {
+        let later_ms = wall_ms().plus_ms(3_600_000);
+        for (field, expiry_time_ms) in [("gone", 1), ("later", later_ms.as_ms())] {
             hash.insert(field.as_bytes(), b"v");
-            hash.set_expiry_time(field.as_bytes(), expiry_time_ms);
+            hash.set_expiry_time(field.as_bytes(), GroupTime::from_ms(expiry_time_ms));
         }
         let value = RdbValue::Collection(Collection::Hash(hash));
         let dumped = RdbKey { database: 0, key: "h".into(), value, expiry_time_ms: None };
         let entry = convert_key(dumped).unwrap().unwrap().entry.unwrap();
         let Content::Collection(kept) = entry.content else { panic!("it is a hash") };
-        assert_eq!((entry.expiry_time, kept.len(), kept.field_expiry_time()), (None, 1, Some(later_ms)));
+        assert_eq!(
+            (entry.expiry_time, kept.len(), kept.field_expiry_time()),
+            (None, 1, Some(later_ms.as_group_time()))
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::anyhow;
 use bytes::Bytes;
 use quorate_cli_io::error::Failure;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::{DumpError, RdbKey, RdbValue, load_libraries};
@@ -128,7 +129,7 @@ impl LiveSource {
                 let (expiry_time_ms, payload) = match (replies.next(), replies.next()) {
                     (Some(_), Some(RedisReply::Nil)) => continue,
                     (Some(RedisReply::Number(ttl_ms)), Some(RedisReply::Text(payload))) => {
-                        (u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms)), payload)
+                        (u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.plus_ms(ttl_ms)), payload)
                     }
                     _ => return Err(unexpected("PTTL or DUMP returned the wrong type")),
                 };
@@ -187,7 +188,7 @@ fn decode(
     database: u32,
     key: &Bytes,
     payload: &Bytes,
-    expiry_time_ms: Option<u64>,
+    expiry_time_ms: Option<UnixTime>,
 ) -> anyhow::Result<Option<CopiedKey>> {
     let value = RdbValue::load_for_import(payload).map_err(|error| match error {
         DumpError::Unsupported(type_name) => anyhow!(describe_unsupported(key, database, &type_name)),

@@ -147,7 +147,7 @@ impl KeySource<'_> {
                     let expiry_time = key.entry.as_ref().and_then(|entry| entry.expiry_time);
                     if let Some(problem) = checker.problem(namespace, &key, self.is_dump()).await? {
                         checker.report(problem);
-                    } else if expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms) {
+                    } else if expiry_time.is_some_and(|expiry_time| expiry_time.as_unix_time() <= now_ms) {
                         survey.expired += 1;
                     } else {
                         survey.keys += 1;

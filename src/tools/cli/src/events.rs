@@ -22,12 +22,7 @@ pub(crate) async fn run(mut session: ApiSession, args: EventsArgs) -> Result<(),
     let mut table = Table::new(&["WHEN", "SEEN BY", "KIND", "EVENT"]);
     let now_ms = wall_ms();
     for Event { at_ms, node, kind, text, .. } in events.clone() {
-        table.row(vec![
-            format!("{} s ago", now_ms.saturating_sub(at_ms) / 1000),
-            node.to_string(),
-            kind,
-            text,
-        ]);
+        table.row(vec![format!("{} s ago", now_ms.ms_since(at_ms) / 1000), node.to_string(), kind, text]);
     }
     Ok(session.output.result(&table.render(), &json!({ "events": events }))?)
 }

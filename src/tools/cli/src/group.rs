@@ -255,6 +255,7 @@ fn details(group: &GroupView) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_api::types::{GroupSummary, ReplicaView};
+    use quorate_primitives::time::GroupTime;
 
     use super::*;
 
@@ -287,7 +288,7 @@ mod tests {
                 healthy: true,
                 ..ReplicaView::default()
             }],
-            time_ms: Some(0),
+            time_ms: Some(GroupTime::ZERO),
             keys: Some(5),
             bytes: Some(100),
             digest: None,

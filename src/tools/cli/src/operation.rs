@@ -14,6 +14,7 @@ use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional};
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use serde_json::json;
 use tokio::time::sleep;
@@ -74,11 +75,11 @@ pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) 
     })
 }
 
-fn listed(operations: &[Operation], now_ms: u64) -> String {
+fn listed(operations: &[Operation], now_ms: UnixTime) -> String {
     let mut table =
         Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "STARTED", "DETAIL", "REASON"]);
     for operation in operations {
-        let started = format!("{} s ago", now_ms.saturating_sub(operation.started_ms) / 1000);
+        let started = format!("{} s ago", now_ms.ms_since(operation.started_ms) / 1000);
         let state = match operation.state {
             OperationState::Running => "running",
             OperationState::Done => "done",
@@ -134,7 +135,7 @@ pub(crate) async fn run_quietly(
 /// updating the operation's timestamp.
 fn heartbeat(operation: &Operation) -> String {
     let is_supervised = operation.transfer.is_some() || operation.kind == OperationKind::Verify;
-    format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })
+    format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { UnixTime::ZERO })
 }
 
 /// Returns the description and the [`heartbeat`] of the transfers that are running, or empty texts.

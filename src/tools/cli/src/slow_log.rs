@@ -6,6 +6,7 @@ use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
 use quorate_cli_io::text_format::Table;
 use quorate_primitives::NodeId;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_telemetry::trace::SlowLogEntry;
 use serde_json::json;
@@ -35,7 +36,7 @@ pub(crate) async fn run(mut session: ApiSession, args: SlowLogArgs) -> Result<()
     Ok(session.output.result(&text, &json!({ "slow": entries, "unreachable": unreachable }))?)
 }
 
-fn render(entries: &[SlowLogEntry], now_ms: u64) -> String {
+fn render(entries: &[SlowLogEntry], now_ms: UnixTime) -> String {
     if entries.is_empty() {
         return "no slow operations".to_owned();
     }
@@ -50,7 +51,7 @@ fn render(entries: &[SlowLogEntry], now_ms: u64) -> String {
             command = format!("{command} (batch of {commands})");
         }
         table.row(vec![
-            format!("{}s", now_ms.saturating_sub(entry.at_ms) / 1000),
+            format!("{}s", now_ms.ms_since(entry.at_ms) / 1000),
             entry.node.to_string(),
             format!("{:.1}ms", entry.took_ms),
             entry.client.clone().unwrap_or_default(),
@@ -74,7 +75,7 @@ mod tests {
             "key_bytes": 5, "key": "board",
         });
         let entry: SlowLogEntry = serde_json::from_value(entry).unwrap();
-        let text = render(&[entry], 4500);
+        let text = render(&[entry], UnixTime::from_ms(4500));
         let row: Vec<&str> = text.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(row.join(" "), "3s 2 872.0ms 10.0.0.7:4000 fcall top 3 board");
     }

@@ -12,6 +12,7 @@ use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm, needs_confirmation, print_if_terminal};
 use quorate_cli_io::text_format::Table;
 use quorate_config::units;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock;
 
 const TOKENS: &str = "/v1/tokens";
@@ -106,7 +107,7 @@ async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<
 }
 
 /// Returns a table with a line for each rule. Cells that would repeat the line above are left empty.
-fn table(tokens: &[TokenView], now_ms: u64) -> String {
+fn table(tokens: &[TokenView], now_ms: UnixTime) -> String {
     let mut table = Table::new(&["ID", "NAME", "EXPIRES", "ALLOW"]);
     for token in tokens {
         let expires = token
@@ -123,9 +124,9 @@ fn table(tokens: &[TokenView], now_ms: u64) -> String {
     table.render()
 }
 
-fn format_remaining(expires_ms: u64, now_ms: u64) -> String {
+fn format_remaining(expires_ms: UnixTime, now_ms: UnixTime) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let left_ms = expires_ms.saturating_sub(now_ms);
+    let left_ms = expires_ms.ms_since(now_ms);
     let unit = UNITS.iter().find(|(unit_ms, _)| left_ms >= *unit_ms);
     unit.map_or_else(|| "expired".to_owned(), |(unit_ms, name)| format!("in {}{name}", left_ms / unit_ms))
 }
@@ -141,12 +142,12 @@ mod tests {
             id: "1f".into(),
             name: "app".into(),
             allow,
-            created_ms: 0,
+            created_ms: UnixTime::ZERO,
             expires_ms: None,
             operations_per_second: None,
         };
         let expected = "ID  NAME  EXPIRES  ALLOW\n1f  app   never    ~* +@all\n                   metrics\n";
-        assert_eq!(table(&[token], 0), expected);
+        assert_eq!(table(&[token], UnixTime::ZERO), expected);
     }
 
     #[test]
@@ -159,7 +160,7 @@ mod tests {
             (172_800_000, "in 2d"),
         ];
         for (expires_ms, text) in cases {
-            assert_eq!(format_remaining(5 + expires_ms, 5), text);
+            assert_eq!(format_remaining(UnixTime::from_ms(5 + expires_ms), UnixTime::from_ms(5)), text);
         }
     }
 }

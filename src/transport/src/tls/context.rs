@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_config::Config;
+use quorate_primitives::time::UnixTime;
 
 use super::identity::Audience;
 use super::metrics::TlsMetrics;
@@ -95,9 +96,9 @@ impl Security {
 
     /// Returns the earliest expiry of the certificates in use and of the CAs that they depend on, in ms since
     /// 1970.
-    pub fn expires_ms(&self) -> Option<u64> {
+    pub fn expires_ms(&self) -> Option<UnixTime> {
         let first_s = self.expiries.lock().iter().map(|(_, at_s)| *at_s).min()?;
-        Some(u64::try_from(first_s).unwrap_or(0).saturating_mul(1000))
+        Some(UnixTime::from_ms(u64::try_from(first_s).unwrap_or(0).saturating_mul(1000)))
     }
 
     /// Describes the changed files that were refused, and a certificate in use that peers would refuse.

@@ -320,5 +320,5 @@ fn explain(error: &rustls::Error) -> String {
 }
 
 fn now_s() -> i64 {
-    i64::try_from(wall_ms() / 1000).unwrap_or(i64::MAX)
+    i64::try_from(wall_ms().as_ms() / 1000).unwrap_or(i64::MAX)
 }

@@ -32,7 +32,7 @@ impl TimeProvider for WallClock {
 }
 
 pub(super) fn now() -> UnixTime {
-    UnixTime::since_unix_epoch(Duration::from_millis(wall_ms()))
+    UnixTime::since_unix_epoch(Duration::from_millis(wall_ms().as_ms()))
 }
 
 /// The end of a TLS connection that presents a certificate. A node has both roles.

@@ -50,7 +50,7 @@ enum Effect {
 
 impl FinalState {
     pub(super) fn add(&mut self, key: Key, found: ReadOk) {
-        self.latest_ms = self.latest_ms.max(found.time_ms);
+        self.latest_ms = self.latest_ms.max(found.time_ms.as_ms());
         if let Some(entry) = found.entry {
             self.entries.insert(key, entry.decompressed().expect("a stored value is intact"));
         }
@@ -98,7 +98,8 @@ pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(),
     // skipped.
     let mut earliest_ms = state.latest_ms;
     for write in requests.iter().flat_map(|request| &request.writes) {
-        earliest_ms = write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms));
+        earliest_ms =
+            write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms.as_ms()));
     }
     let has_time_leapt = state.latest_ms - earliest_ms >= IDEMPOTENCY_TTL_MS;
     let is_protected = |request: &&Request| request.validity_ms.is_some() || !has_time_leapt;

@@ -11,6 +11,7 @@ use quorate_api::error::{Error, Outcome, Result};
 use quorate_api::idempotency::IdempotencyKey;
 use quorate_cluster::ClusterNode;
 use quorate_node::{BatchWrite, Fence, IdempotentOk, LockAcquisition, WriteOk};
+use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{AcquireLock, Command, LockValue, Rejection, Reply};
 use tokio::time::{Instant, sleep};
 
@@ -131,7 +132,7 @@ impl Request {
         if let Some(validity_ms) = self.validity_ms
             && self.valid_until_ms.get().is_none()
         {
-            self.valid_until_ms.set(node.cluster_time_ms()? + validity_ms).ok()?;
+            self.valid_until_ms.set(node.cluster_time_ms()?.plus_ms(validity_ms).as_ms()).ok()?;
         }
 
         for write in &self.writes {
@@ -140,7 +141,11 @@ impl Request {
 
         let name = format!("request-{}", self.number).into_bytes();
         let valid_until_ms = self.valid_until_ms.get().copied();
-        Some(IdempotencyKey { name, valid_until_ms, ..IdempotencyKey::default() })
+        Some(IdempotencyKey {
+            name,
+            valid_until_ms: valid_until_ms.map(ClusterTime::from_ms),
+            ..IdempotencyKey::default()
+        })
     }
 
     /// Returns the lock that the request has acquired, according to its first stored result.

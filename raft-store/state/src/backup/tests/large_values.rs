@@ -1,6 +1,7 @@
 //! Values that span several pages or import requests.
 
 use quorate_primitives::limits::{BACKUP_PAGE_BYTES, CHUNK_BYTES};
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::chunk::{Value, ValueAssembler};
@@ -15,8 +16,8 @@ fn copied(name: &str, value: Value) -> CopiedKey {
         content: Content::Octets,
         version: 1,
         expiry_time: None,
-        created_ms: 0,
-        modified_ms: 0,
+        created_ms: GroupTime::ZERO,
+        modified_ms: GroupTime::ZERO,
     };
     let key = Key::new(0, name.as_bytes()).unwrap();
     CopiedKey { key, entry: Some(value.into_entry(&empty)), is_lock: false }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::command::arbitrary::{cases, commands, packed};
@@ -122,7 +123,7 @@ proptest! {
         }
         let keys = keys_of(all(&map, |_| 0));
         let now_ms = map.wall_ms();
-        let restored = restored(keys.clone(), now_ms);
+        let restored = restored(keys.clone(), now_ms.as_ms());
         prop_assert_eq!(restored.validate(), Ok(()));
         let is_clients = |key: &Key| key.namespace() < IDEMPOTENCY_RECORDS;
         let there = crate::command::arbitrary::keys().into_iter().filter(is_clients);
@@ -133,9 +134,9 @@ proptest! {
             // before they are compared.
             let left = |expiry_time: Option<u64>, now_ms: u64| expiry_time.map(|expiry_time| (expiry_time - now_ms).min(1 << 47));
             let mut content = old.content.clone();
-            content.shift_field_expiry_times(restored.time_ms() as i64 - map.time_ms() as i64);
+            content.shift_field_expiry_times(restored.time_ms().as_ms() as i64 - map.time_ms().as_ms() as i64);
             prop_assert_eq!((&new.value, &new.content, new.len), (&old.value, &content, old.len));
-            prop_assert_eq!(left(new.expiry_time, restored.time_ms()), left(old.expiry_time, map.time_ms()));
+            prop_assert_eq!(left(new.expiry_time.map(GroupTime::as_ms), restored.time_ms().as_ms()), left(old.expiry_time.map(GroupTime::as_ms), map.time_ms().as_ms()));
             prop_assert!(new.version > old.version);
         }
         prop_assert!(keys.len() as u64 >= restored.key_count());

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_primitives::time::UnixTime;
 
 use super::delete::Policy;
 use super::trim::trim;
@@ -59,9 +60,9 @@ pub(crate) fn state_error(message: &'static str) -> Rejection {
 }
 
 /// Splits off the last argument: the current time, which the proposing node appends.
-pub(crate) fn take_time(arguments: &[Bytes]) -> Result<(u64, &[Bytes]), Rejection> {
+pub(crate) fn take_time(arguments: &[Bytes]) -> Result<(UnixTime, &[Bytes]), Rejection> {
     let (time, others) = arguments.split_last().ok_or_else(syntax_error)?;
-    Ok((u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax_error)?), others))
+    Ok((UnixTime::from_ms(u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax_error)?)), others))
 }
 
 pub(crate) fn entry_reply((id, fields): StreamEntry, budget: &mut ReplyBudget) -> CommandResult {
@@ -135,14 +136,14 @@ impl NewId {
     }
 
     /// Returns the ID of the new entry, which must be greater than `last`.
-    fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, Rejection> {
+    fn after(self, last: StreamId, now_ms: UnixTime) -> Result<StreamId, Rejection> {
         let Some(next) = last.next() else {
             return Err(state_error(
                 "ERR The stream has exhausted the last possible ID, unable to add more items",
             ));
         };
         let id = match self {
-            Self::Now => next.max(StreamId { ms: now_ms, seq: 0 }),
+            Self::Now => next.max(StreamId { ms: now_ms.as_ms(), seq: 0 }),
             Self::NextIn(ms) if ms == next.ms => next,
             Self::NextIn(ms) => StreamId { ms, seq: 0 },
             Self::Exact(id) => id,

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorate_primitives::time::UnixTime;
 use siphasher::sip::SipHasher13;
 
 use super::{ID_BYTES, StreamId};
@@ -117,25 +118,26 @@ fn entry_id(row: &[u8]) -> StreamId {
 }
 
 /// The stored active time of a consumer that has never received an entry. RDB files have the same value.
-pub(crate) const NEVER: u64 = u64::MAX;
+pub(crate) const NEVER: UnixTime = UnixTime::MAX;
 
 /// When a consumer was last in contact, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ConsumerTimes {
     /// The time of the consumer's last attempt to read or claim entries.
-    pub(crate) seen_ms: u64,
+    pub(crate) seen_ms: UnixTime,
     /// The time of the last attempt that gave the consumer a pending entry, if any did.
-    pub(crate) active_ms: Option<u64>,
+    pub(crate) active_ms: Option<UnixTime>,
 }
 
 impl ConsumerTimes {
-    pub(crate) fn at(now_ms: u64, is_active: bool) -> Self {
+    pub(crate) fn at(now_ms: UnixTime, is_active: bool) -> Self {
         Self { seen_ms: now_ms, active_ms: is_active.then_some(now_ms) }
     }
 
     fn from_row(row: &[u8]) -> Self {
-        let active_ms = Some(number_at(row, 2 * NUMBER_BYTES)).filter(|time_ms| *time_ms != NEVER);
-        Self { seen_ms: number_at(row, NUMBER_BYTES), active_ms }
+        let active_ms =
+            Some(UnixTime::from_ms(number_at(row, 2 * NUMBER_BYTES))).filter(|time_ms| *time_ms != NEVER);
+        Self { seen_ms: UnixTime::from_ms(number_at(row, NUMBER_BYTES)), active_ms }
     }
 }
 
@@ -143,7 +145,7 @@ impl ConsumerTimes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingEntry<'a> {
     pub(crate) id: StreamId,
-    pub(crate) delivered_ms: u64,
+    pub(crate) delivered_ms: UnixTime,
     pub(crate) delivery_count: u64,
     pub(crate) consumer: &'a [u8],
 }
@@ -155,14 +157,14 @@ impl<'a> PendingEntry<'a> {
     fn from_row(row: &'a [u8]) -> Self {
         Self {
             id: entry_id(row),
-            delivered_ms: number_at(row, NUMBER_BYTES + ID_BYTES),
+            delivered_ms: UnixTime::from_ms(number_at(row, NUMBER_BYTES + ID_BYTES)),
             delivery_count: number_at(row, 2 * NUMBER_BYTES + ID_BYTES),
             consumer: Table::Pending.name(row),
         }
     }
 
     fn to_row(self, group: ConsumerGroupId) -> Vec<u8> {
-        let [time, count] = [self.delivered_ms, self.delivery_count].map(u64::to_be_bytes);
+        let [time, count] = [self.delivered_ms.as_ms(), self.delivery_count].map(u64::to_be_bytes);
         [&group.to_bytes()[..], &self.id.to_bytes(), &time, &count, self.consumer].concat()
     }
 }
@@ -240,7 +242,8 @@ impl GroupTables {
     ) -> bool {
         let found = self.find(Table::Consumers, RowKey::consumer(group, consumer));
         let active_ms = times.active_ms.or_else(|| ConsumerTimes::from_row(found.ok()?.1).active_ms);
-        let [seen, active] = [times.seen_ms, active_ms.unwrap_or(NEVER)].map(u64::to_be_bytes);
+        let [seen, active] =
+            [times.seen_ms, active_ms.unwrap_or(NEVER)].map(|time| time.as_ms().to_be_bytes());
         let row = [&group.to_bytes()[..], &seen, &active, consumer].concat();
         let found = found.map(|(index, _)| index);
         match found {
@@ -487,12 +490,12 @@ mod tests {
                     let mut changes = PendingChanges::new();
                     for (ms, is_added) in ids {
                         let id = StreamId { ms, seq: 0 };
-                        let entry = PendingEntry { id, delivered_ms: ms, delivery_count: 2, consumer };
+                        let entry = PendingEntry { id, delivered_ms: UnixTime::from_ms(ms), delivery_count: 2, consumer };
                         changes.insert(id, is_added.then_some(entry));
                         model.remove(&(number, id));
                         model.extend(is_added.then_some(((number, id), entry)));
                     }
-                    tables.touch_consumer(group, consumer, ConsumerTimes::at(7, true));
+                    tables.touch_consumer(group, consumer, ConsumerTimes::at(UnixTime::from_ms(7), true));
                     tables.change_pending(group, &changes);
                 }
                 prop_assert_eq!(tables.check(), Ok(()));

@@ -5,6 +5,7 @@
 //! returned.
 
 use bytes::Bytes;
+use quorate_primitives::time::UnixTime;
 
 use super::entries::{
     ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
@@ -230,7 +231,7 @@ fn redeliver(
     consumer: &[u8],
     start: StreamId,
     count: usize,
-    now_ms: u64,
+    now_ms: UnixTime,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
     let group = stream.group(name)?;
@@ -272,7 +273,7 @@ fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> C
 #[derive(Debug, Default)]
 struct ClaimOptions {
     /// The Unix time to record as that of the delivery (`IDLE` or `TIME`). `None` means now.
-    delivered_ms: Option<u64>,
+    delivered_ms: Option<UnixTime>,
     /// `RETRYCOUNT`.
     delivery_count: Option<u64>,
     /// `FORCE`: an entry that is not pending is claimed too.
@@ -284,7 +285,7 @@ struct ClaimOptions {
 }
 
 impl ClaimOptions {
-    fn parse(mut rest: &[Bytes], now_ms: u64) -> Result<Self, Rejection> {
+    fn parse(mut rest: &[Bytes], now_ms: UnixTime) -> Result<Self, Rejection> {
         let mut options = Self::default();
         loop {
             rest = match rest {
@@ -299,12 +300,16 @@ impl ClaimOptions {
                 }
                 [option, idle, after @ ..] if is_keyword(option, "idle") => {
                     let idle = integer_or(idle, "Invalid IDLE option argument for XCLAIM")?;
-                    options.delivered_ms = u64::try_from(idle).ok().and_then(|idle| now_ms.checked_sub(idle));
+                    options.delivered_ms = u64::try_from(idle)
+                        .ok()
+                        .and_then(|idle| now_ms.as_ms().checked_sub(idle))
+                        .map(UnixTime::from_ms);
                     after
                 }
                 [option, time, after @ ..] if is_keyword(option, "time") => {
                     let time = integer_or(time, "Invalid TIME option argument for XCLAIM")?;
-                    options.delivered_ms = u64::try_from(time).ok().filter(|time| *time <= now_ms);
+                    options.delivered_ms =
+                        u64::try_from(time).ok().map(UnixTime::from_ms).filter(|time| *time <= now_ms);
                     after
                 }
                 [option, delivery_count, after @ ..] if is_keyword(option, "retrycount") => {
@@ -350,7 +355,7 @@ fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudge
 /// change nothing.
 struct Claims<'a> {
     consumer: &'a [u8],
-    now_ms: u64,
+    now_ms: UnixTime,
     /// A pending entry is claimed only if its last delivery was at least this long ago.
     idle_ms: u64,
     options: ClaimOptions,
@@ -381,7 +386,7 @@ impl Claims<'_> {
             None => group.pending(id),
         };
         let before = match pending {
-            Some(pending) if self.now_ms.saturating_sub(pending.delivered_ms) < self.idle_ms => {
+            Some(pending) if self.now_ms.ms_since(pending.delivered_ms) < self.idle_ms => {
                 return Ok(None);
             }
             Some(pending) => pending.delivery_count,
@@ -487,7 +492,7 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let (start, end) = parse_id_range(start, end)?;
 
     let group = stream.group(name)?;
-    let idle = |entry: &PendingEntry<'_>| now_ms.saturating_sub(entry.delivered_ms);
+    let idle = |entry: &PendingEntry<'_>| now_ms.ms_since(entry.delivered_ms);
     let entries: Box<dyn Iterator<Item = PendingEntry<'_>> + '_> = match consumer {
         Some(consumer) => Box::new(group.pending_of(consumer, start)),
         None => Box::new(group.pending_from(start)),

@@ -4,6 +4,7 @@
 //! in ms to the arguments, from which the idle times are computed.
 
 use bytes::Bytes;
+use quorate_primitives::time::UnixTime;
 
 use super::entries::{entry_replies, entry_reply, id_reply, parse_count, take_time};
 use super::group_tables::{ConsumerGroup, ConsumerTimes};
@@ -130,15 +131,15 @@ fn entries_read(stream: &EntryStream, group: ConsumerGroup<'_>) -> CollectionRep
     }
 }
 
-fn consumers(group: ConsumerGroup<'_>, now_ms: u64, budget: &mut ReplyBudget) -> CommandResult {
+fn consumers(group: ConsumerGroup<'_>, now_ms: UnixTime, budget: &mut ReplyBudget) -> CommandResult {
     let mut consumers = Vec::new();
     for (name, times) in group.consumers() {
         budget.charge(DESCRIPTION_BYTES)?;
         consumers.push(fields(vec![
             ("name", CollectionReply::copy(name, budget)?),
             ("pending", CollectionReply::count(group.pending_count(name))),
-            ("idle", number(now_ms.saturating_sub(times.seen_ms))),
-            ("inactive", times.active_ms.map_or(NEVER, |active_ms| number(now_ms.saturating_sub(active_ms)))),
+            ("idle", number(now_ms.ms_since(times.seen_ms))),
+            ("inactive", times.active_ms.map_or(NEVER, |active_ms| number(now_ms.ms_since(active_ms)))),
         ]));
     }
     Ok(CollectionReply::List(consumers))
@@ -154,7 +155,7 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
             budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
             let id = id_reply(entry.id);
             let consumer = CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer));
-            let row = [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)];
+            let row = [id, consumer, number(entry.delivered_ms.as_ms()), number(entry.delivery_count)];
             pending.push(CollectionReply::list(row));
         }
 
@@ -188,13 +189,13 @@ fn full_consumer_info(
     let mut pending = Vec::new();
     for entry in group.pending_of(name, StreamId::ZERO).take(count) {
         budget.charge(PENDING_REPLY_BYTES)?;
-        let row = [id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)];
+        let row = [id_reply(entry.id), number(entry.delivered_ms.as_ms()), number(entry.delivery_count)];
         pending.push(CollectionReply::list(row));
     }
     Ok(fields(vec![
         ("name", CollectionReply::copy(name, budget)?),
-        ("seen-time", number(times.seen_ms)),
-        ("active-time", times.active_ms.map_or(NEVER, number)),
+        ("seen-time", number(times.seen_ms.as_ms())),
+        ("active-time", times.active_ms.map_or(NEVER, |active_ms| number(active_ms.as_ms()))),
         ("pel-count", CollectionReply::count(group.pending_count(name))),
         ("pending", CollectionReply::List(pending)),
     ]))

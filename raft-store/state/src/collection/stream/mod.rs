@@ -207,6 +207,8 @@ impl EntryStream {
 
 #[cfg(test)]
 mod tests {
+    use quorate_primitives::time::UnixTime;
+
     use super::group_tables::PendingEntry;
     use super::*;
 
@@ -236,9 +238,14 @@ mod tests {
         stream.trim(3);
         assert_eq!((stream.delete(&[id(10), id(10)]), stream.delete(&[id(10)])), (1, 0));
         let group = stream.groups.create(b"g", id(5)).unwrap();
-        let pending = PendingEntry { id: id(4), delivered_ms: 1, delivery_count: 2, consumer: b"c" };
+        let pending =
+            PendingEntry { id: id(4), delivered_ms: UnixTime::from_ms(1), delivery_count: 2, consumer: b"c" };
         stream.groups.change_pending(group, &[(id(4), Some(pending))].into());
-        stream.groups.touch_consumer(group, b"c", group_tables::ConsumerTimes::at(9, true));
+        stream.groups.touch_consumer(
+            group,
+            b"c",
+            group_tables::ConsumerTimes::at(UnixTime::from_ms(9), true),
+        );
         assert_eq!(stream.group(b"g").unwrap().pending(id(4)), Some(pending));
         assert!(
             crate::collection::Collection::Stream(Box::new(stream.clone())).check().is_ok()

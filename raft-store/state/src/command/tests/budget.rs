@@ -1,6 +1,7 @@
 //! The byte budgets of a command, a transaction and a log entry.
 
 use quorate_primitives::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, WORK_BYTES_MAX};
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};
@@ -111,9 +112,9 @@ fn commands_after_a_full_entry_budget_are_left_for_a_retry() {
 
 #[test]
 fn commit_of_a_script_never_exceeds_the_budget() {
-    let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+    let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
     for key in (0..70).map(numbered) {
-        scratch.add(&key, None, 1_000);
+        scratch.add(&key, None, GroupTime::from_ms(1_000));
         scratch.run(&Command::SetRange(SetRange {
             key,
             offset: MIB as u64,
@@ -174,7 +175,7 @@ fn entry_defers_only_expensive_commands_after_its_work() {
         for command in std::iter::repeat_n(&search, 6).chain([&other]) {
             batch.push(command);
         }
-        let replies = fixture.0.apply(&batch.finish(fixture.0.time_ms(), 0)).unwrap().replies;
+        let replies = fixture.0.apply(&batch.finish(fixture.0.time_ms(), UnixTime::ZERO)).unwrap().replies;
         replies.iter().map(|reply| *reply == Reply::Rejected(Rejection::Locked)).collect::<Vec<_>>()
     };
     assert_eq!(apply(on_k("lrem", &["0", &missing])), [false, false, false, false, true, true, false]);
@@ -228,16 +229,16 @@ fn move_that_fails_after_copying_its_element_is_charged() {
 fn dry_run_commits_a_value_instead_of_repeating_its_searches() {
     let mut fixture = Fixture::new();
     let missing = long_list(&mut fixture);
-    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
-    dry_run.add(&k(), Some(fixture.entry()), 0);
+    let mut dry_run = DryRun::new(GroupTime::ZERO, &TtlPolicies::new());
+    dry_run.add(&k(), Some(fixture.entry()), GroupTime::ZERO);
     dry_run.run(&on_k("lrem", &["0", &missing]));
     assert_eq!(dry_run.commands(), []);
-    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
-    dry_run.add(&k(), None, 0);
+    let mut dry_run = DryRun::new(GroupTime::ZERO, &TtlPolicies::new());
+    dry_run.add(&k(), None, GroupTime::ZERO);
     dry_run.run(&on_k("rpush", &vec!["x"; 10_000]));
     let entry = dry_run.entry(&k(), &crate::map::ValuePart::Full);
-    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
-    dry_run.add(&k(), entry, 0);
+    let mut dry_run = DryRun::new(GroupTime::ZERO, &TtlPolicies::new());
+    dry_run.add(&k(), entry, GroupTime::ZERO);
 
     // After a few iterations, the commit repeats the commands. After many, it writes the resulting list.
     for round in 0..250 {

@@ -1,6 +1,7 @@
 //! Tests of cross-group commits, from the perspective of one group.
 
 use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
+use quorate_primitives::time::GroupTime;
 
 use super::prepare_equivalence::grant_lease;
 use super::*;
@@ -26,7 +27,11 @@ fn finish(commits: bool) -> Command {
 
 /// Returns this group's part of a transaction between groups 1 and 3, which began at `start_ms`.
 fn participate(start_ms: u64) -> Prepare {
-    Prepare { participants: vec![1, 3], start_ms, ..Prepare::lock(ID, txn(vec![set("new")])) }
+    Prepare {
+        participants: vec![1, 3],
+        start_ms: GroupTime::from_ms(start_ms),
+        ..Prepare::lock(ID, txn(vec![set("new")]))
+    }
 }
 
 /// Returns the query for the transaction's state. `Done` means that it is prepared, and `Decided` says
@@ -49,8 +54,8 @@ fn prepared_writes_are_invisible_and_locked_until_finish() {
     assert_eq!((written.value.as_deref(), &replies[1]), (Some(&b"6"[..]), &Reply::Found(None)));
     assert_eq!(fixture.entry(), before, "a local read finds the old value");
     assert!(
-        fixture.0.view().undecided_since(&k(), 0).is_some()
-            && fixture.0.view().undecided_since(&other(), 0).is_none()
+        fixture.0.view().undecided_since(&k(), GroupTime::ZERO).is_some()
+            && fixture.0.view().undecided_since(&other(), GroupTime::ZERO).is_none()
     );
     let add = Command::Copy(Copy { from: k(), to: other(), replace: true });
     for blocked in [set("x"), get(k()), add, delete(Condition::None), prepare(vec![get(k())])] {
@@ -125,7 +130,7 @@ fn flush_removes_locked_keys_on_unlock() {
         ]));
         fixture.run(Command::Flush(Flush::all_slots(Some(0))));
         assert!(
-            fixture.0.view().undecided_since(&k(), 0).is_some(),
+            fixture.0.view().undecided_since(&k(), GroupTime::ZERO).is_some(),
             "readers must wait for a flushed key that is locked"
         );
         fixture.run(finish(commits));
@@ -139,7 +144,7 @@ fn flush_spares_locked_keys_in_other_slots() {
     let mut fixture = Fixture::new();
     fixture.run(prepare(vec![set("new"), get(other())]));
     fixture.run(Command::Flush(Flush { namespace: None, slots: [other().slot()].into_iter().collect() }));
-    assert!(fixture.0.view().undecided_since(&other(), 0).is_some());
+    assert!(fixture.0.view().undecided_since(&other(), GroupTime::ZERO).is_some());
     fixture.run(finish(true));
     assert_eq!(&fixture.entry().value[..], b"new");
 }
@@ -160,12 +165,12 @@ fn participant_reports_its_state_until_the_commit_is_forgotten() {
     let prepare = Command::Prepare(participate(1_000));
     assert!(matches!(fixture.run(prepare.clone()), Reply::Many(_)));
     assert_eq!(fixture.run(resolve()), Reply::Done);
-    assert_eq!(fixture.0.overdue(u64::MAX), [crate::map::OverdueTxn::Prepared(ID, vec![1, 3])]);
+    assert_eq!(fixture.0.overdue(GroupTime::MAX), [crate::map::OverdueTxn::Prepared(ID, vec![1, 3])]);
     fixture.run(finish(true));
     assert_eq!(&fixture.entry().value[..], b"new");
     assert_eq!(fixture.run(resolve()), Reply::Decided(true));
     assert_eq!(fixture.rejected(prepare), Rejection::Aborted, "a transaction commits at most once");
-    assert_eq!(fixture.0.overdue(u64::MAX), [crate::map::OverdueTxn::Committed(ID, vec![1, 3])]);
+    assert_eq!(fixture.0.overdue(GroupTime::MAX), [crate::map::OverdueTxn::Committed(ID, vec![1, 3])]);
     fixture.run(Command::Forget(Forget { ids: vec![ID] }));
     assert!(!fixture.0.has_txns());
 }
@@ -180,8 +185,8 @@ fn resolve_before_prepare_aborts_transaction() {
     // Much later the abort record is gone, but by then the commit deadline has passed too.
     fixture.0.apply(&arbitrary::packed(2_000 + TXN_ABORT_RECORD_TTL_MS, 0, &[])).unwrap();
     assert_eq!(fixture.rejected(prepare(1_000)), Rejection::Aborted);
-    let start_ms = fixture.0.time_ms() - TXN_DECIDED_WITHIN_MS + 1_000;
-    assert!(matches!(fixture.run(prepare(start_ms)), Reply::Many(_)));
+    let start_ms = fixture.0.time_ms().minus_ms(TXN_DECIDED_WITHIN_MS).plus_ms(1_000);
+    assert!(matches!(fixture.run(prepare(start_ms.as_ms())), Reply::Many(_)));
 }
 
 /// A delegated commit carries the results of other nodes' proposals, which those nodes can query with
@@ -278,8 +283,8 @@ fn watch_sees_a_key_that_a_prepared_transaction_creates_and_deletes() {
 
 #[test]
 fn watch_sees_a_key_that_a_script_creates_and_deletes() {
-    let mut scratch = crate::map::DryRun::new(0, &Default::default());
-    scratch.add(&k(), None, 0);
+    let mut scratch = crate::map::DryRun::new(GroupTime::ZERO, &Default::default());
+    scratch.add(&k(), None, GroupTime::ZERO);
     scratch.run(&set("1"));
     scratch.run(&delete(Condition::None));
     for commit in [Command::Txn(txn(scratch.commands())), prepare(scratch.commands())] {
@@ -297,13 +302,13 @@ fn watch_sees_a_key_that_a_script_creates_and_deletes() {
 fn lock_flag_survives_script() {
     for replaces in [false, true] {
         let mut fixture = Fixture::new();
-        let mut scratch = crate::map::DryRun::new(0, &Default::default());
+        let mut scratch = crate::map::DryRun::new(GroupTime::ZERO, &Default::default());
         if replaces {
             fixture.run(set("previous owner"));
-            scratch.add(&k(), Some(fixture.entry()), 0);
+            scratch.add(&k(), Some(fixture.entry()), GroupTime::ZERO);
             scratch.run(&delete(Condition::None));
         } else {
-            scratch.add(&k(), None, 0);
+            scratch.add(&k(), None, GroupTime::ZERO);
         }
         scratch.run(&acquire_lock());
         fixture.run(Command::Txn(txn(scratch.commands())));
@@ -340,7 +345,7 @@ fn command_does_not_overtake_a_rejected_one_that_shares_a_key() {
 fn full_table_of_abort_records_empties_as_time_passes() {
     let mut fixture = Fixture::new();
     for number in 0..TXNS_DECIDED_MAX as u128 {
-        fixture.0.txns.resolve(TxnId(100 + number), 1_000).unwrap();
+        fixture.0.txns.resolve(TxnId(100 + number), GroupTime::from_ms(1_000)).unwrap();
     }
     assert_eq!(fixture.run(prepare(vec![set("new")])), Reply::Rejected(Rejection::Locked));
     let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(fixture.0.freeze()).collect();
@@ -373,7 +378,7 @@ fn delete_of_an_absent_key_is_a_write_intent_but_no_change() {
         fixture.run(lease);
         let watched = Condition::AbsentSince(fixture.0.revision());
         fixture.run(prepare(vec![delete(Condition::None)]));
-        assert!(fixture.0.view().undecided_since(&k(), 0).is_some(), "a reader waits");
+        assert!(fixture.0.view().undecided_since(&k(), GroupTime::ZERO).is_some(), "a reader waits");
         for blocked in [Command::Prepare(Prepare::lock(TxnId(8), txn(vec![get(k())]))), grant_lease(k())] {
             assert_eq!(fixture.rejected(blocked), Rejection::Locked);
         }

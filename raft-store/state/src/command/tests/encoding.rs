@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use quorate_primitives::codec::put_value;
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, KEY_BYTES_MAX};
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::Serialize;
 
 use super::*;
@@ -18,7 +19,7 @@ fn batch_is_full_by_count_or_bytes() {
         builder.push(&delete(Condition::None));
     }
     assert!(builder.is_full());
-    assert_eq!(builder.finish(1, 2).len(), BATCH_COMMANDS_MAX);
+    assert_eq!(builder.finish(GroupTime::from_ms(1), UnixTime::from_ms(2)).len(), BATCH_COMMANDS_MAX);
     assert!(builder.is_empty() && !builder.is_full(), "finish resets the builder");
     builder.push(&set(&"x".repeat(BATCH_BYTES_TARGET)));
     assert!(builder.is_full());
@@ -32,7 +33,10 @@ fn batch_encoding_is_stable() {
         2, 3, 0, 0, b'k', 3, 4, // delete, key with its namespace, condition
     ];
     assert_eq!(&entry.as_bytes()[..], expected);
-    assert_eq!((entry.time_ms(), entry.wall_ms(), entry.len()), (2, 3, 1));
+    assert_eq!(
+        (entry.time_ms(), entry.wall_ms(), entry.len()),
+        (GroupTime::from_ms(2), UnixTime::from_ms(3), 1)
+    );
 }
 
 /// Logs outlive the binary that wrote them, so changing these bytes requires a new format version.
@@ -111,7 +115,7 @@ fn cross_group_commit_encoding_is_stable() {
     let txn = || Txn::new(vec![(k(), Condition::Absent)], vec![Command::Get(Get::full(j.clone()))]);
     let cases: [(Command, &[u8]); 5] = [
         (
-            Command::Prepare(Prepare { id, participants: vec![1, 5], start_ms: 4, is_pipeline: false, txn: txn() }),
+            Command::Prepare(Prepare { id, participants: vec![1, 5], start_ms: GroupTime::from_ms(4), is_pipeline: false, txn: txn() }),
             b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x02\x01\x05\x04\0\x01\x03\0\0k\x01\0\0\x01\x1c\x03\0\x07j\0",
         ),
         (
@@ -140,9 +144,9 @@ fn reply_encoding_is_stable() {
         len: 1,
         content: Content::Text,
         version: 1,
-        expiry_time: Some(2),
-        created_ms: 3,
-        modified_ms: 4,
+        expiry_time: Some(GroupTime::from_ms(2)),
+        created_ms: GroupTime::from_ms(3),
+        modified_ms: GroupTime::from_ms(4),
     };
     let cases: [(Reply, &[u8]); 11] = [
         (Reply::Done, b"\x02"),
@@ -249,7 +253,10 @@ fn malformed_header_or_batch_is_rejected() {
 
     // Neither batch is valid: the first has one command instead of two, and the second is the lone byte 99.
     assert!(builder.push_received(&Bytes::from_static(&[99]), 1).is_err());
-    assert!(builder.is_empty() && builder.finish(1, 1).is_empty(), "a rejected batch must add nothing");
+    assert!(
+        builder.is_empty() && builder.finish(GroupTime::from_ms(1), UnixTime::from_ms(1)).is_empty(),
+        "a rejected batch must add nothing"
+    );
 }
 
 proptest! {
@@ -262,7 +269,7 @@ proptest! {
         let mut builder = BatchBuilder::new();
         for command in first.iter() { builder.push(command); }
         builder.push_received(&encoded, second.len() as u32).unwrap();
-        let entry = CommandBatch::from_bytes(builder.finish(5, 6).as_bytes().clone()).unwrap();
+        let entry = CommandBatch::from_bytes(builder.finish(GroupTime::from_ms(5), UnixTime::from_ms(6)).as_bytes().clone()).unwrap();
         let read: Vec<Command> = entry.commands().collect::<Result<_, _>>().unwrap();
         prop_assert_eq!((entry.len(), entry.is_empty()), (read.len(), read.is_empty()));
         prop_assert_eq!(read, [first, second].concat());

@@ -1,5 +1,7 @@
 //! Copies of idempotent requests: what is stored, and what happens once a record has expired.
 
+use quorate_primitives::time::{ClusterTime, GroupTime};
+
 use super::*;
 use crate::map::SlotSet;
 
@@ -8,7 +10,7 @@ fn request(name: u8, valid_until_ms: Option<u64>) -> Box<IdempotentRequest> {
     Box::new(IdempotentRequest {
         record_key: k().idempotency_record(0, &[name]),
         digest: [name; 16],
-        valid_until_ms,
+        valid_until_ms: valid_until_ms.map(ClusterTime::from_ms),
         ttl_ms: 100,
         budget_bytes: 1 << 20,
         group: 7,
@@ -52,7 +54,7 @@ fn only(reply: Reply) -> Reply {
 
 impl Fixture {
     fn tick(&mut self, ms: u64) {
-        self.0.apply(&arbitrary::packed(self.0.time_ms() + ms, 0, &[])).unwrap();
+        self.0.apply(&arbitrary::packed(self.0.time_ms().plus_ms(ms).as_ms(), 0, &[])).unwrap();
     }
 }
 
@@ -90,10 +92,13 @@ fn copy_is_refused_whether_or_not_its_expired_record_is_removed() {
     fixture.run(counted(1, 5_000));
 
     // The entry in which the record expires removes it only after its commands.
-    let late = arbitrary::packed(fixture.0.time_ms() + 100, 0, &[counted(1, 5_000)]);
+    let late = arbitrary::packed(fixture.0.time_ms().plus_ms(100).as_ms(), 0, &[counted(1, 5_000)]);
     assert_eq!(fixture.0.apply(&late).unwrap().replies, [Reply::Rejected(Rejection::RequestExpired)]);
 
-    assert_eq!((fixture.0.key_count(), fixture.0.expired_requests_until_ms()), (1, 5_000));
+    assert_eq!(
+        (fixture.0.key_count(), fixture.0.expired_requests_until_ms()),
+        (1, ClusterTime::from_ms(5_000))
+    );
     assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::RequestExpired);
     assert_eq!(fixture.entry().value, "1");
 
@@ -108,9 +113,9 @@ fn expired_record_is_remembered_when_a_new_request_overwrites_it() {
     let mut fixture = Fixture::new();
     fixture.run(counted(1, 5_000));
 
-    let reuse = arbitrary::packed(fixture.0.time_ms() + 100, 0, &[counted(1, 9_000)]);
+    let reuse = arbitrary::packed(fixture.0.time_ms().plus_ms(100).as_ms(), 0, &[counted(1, 9_000)]);
     fixture.0.apply(&reuse).unwrap();
-    assert_eq!(fixture.0.expired_requests_until_ms(), 5_000);
+    assert_eq!(fixture.0.expired_requests_until_ms(), ClusterTime::from_ms(5_000));
 }
 
 #[test]
@@ -122,7 +127,7 @@ fn time_of_expired_requests_is_part_of_the_state_and_arrives_with_slots() {
         fixture.run(Command::CopySlots(CopySlots { id, start: Some(SlotSet::all()), keys: Vec::new() }));
         fixture.run(Command::AcquireSlots(AcquireSlots {
             id,
-            start_ms: u64::MAX,
+            start_ms: GroupTime::MAX,
             from: 2,
             slots: SlotSet::all(),
             version: 0,
@@ -135,8 +140,14 @@ fn time_of_expired_requests_is_part_of_the_state_and_arrives_with_slots() {
     };
 
     // The digest is that of the map's snapshot.
-    assert_ne!(destination(5_000).0.digest(), destination(0).0.digest());
-    assert_eq!(destination(5_000).rejected(counted(1, 5_000)), Rejection::RequestExpired);
+    assert_ne!(
+        destination(ClusterTime::from_ms(5_000)).0.digest(),
+        destination(ClusterTime::ZERO).0.digest()
+    );
+    assert_eq!(
+        destination(ClusterTime::from_ms(5_000)).rejected(counted(1, 5_000)),
+        Rejection::RequestExpired
+    );
 }
 
 #[test]
@@ -209,7 +220,7 @@ fn prepare_last(id: u128) -> Command {
         request: request(1, Some(5_000)),
         uses_reserve: false,
         result: Box::new(Reply::Branched { succeeded: true, replies }),
-        time_ms: Some(50),
+        time_ms: Some(GroupTime::from_ms(50)),
         positions: vec![1],
     };
     let txn = Txn::new(Vec::new(), vec![incr(1, Some(0)), Command::StoreResult(store)]);

@@ -54,7 +54,7 @@ fn acquire(name: &str, owner: &str) -> Command {
 impl Fixture {
     /// Applies a command without advancing the time. Validating the map after each would be slow.
     fn run_now(&mut self, command: Command) -> Reply {
-        self.0.apply(&arbitrary::packed(self.0.time_ms(), 0, &[command])).unwrap().replies.remove(0)
+        self.0.apply(&arbitrary::packed(self.0.time_ms().as_ms(), 0, &[command])).unwrap().replies.remove(0)
     }
 
     /// Returns whether a request gets a record. The only other reply may be that the budget is full.
@@ -81,7 +81,7 @@ impl Fixture {
     /// Lets `ms` pass with the ticks of an idle group. The time after the last tick has no entry.
     fn tick_for(&mut self, ms: u64) {
         for _ in 0..ms / TICK_MS {
-            self.0.apply(&arbitrary::packed(self.0.time_ms() + TICK_MS, 0, &[])).unwrap();
+            self.0.apply(&arbitrary::packed(self.0.time_ms().plus_ms(TICK_MS).as_ms(), 0, &[])).unwrap();
         }
     }
 }

@@ -18,6 +18,7 @@ mod txn;
 
 use bytes::Bytes;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::map::{Entry, Lookup, TtlMap};
@@ -33,7 +34,7 @@ impl Fixture {
     }
 
     fn run(&mut self, command: Command) -> Reply {
-        let entry = arbitrary::packed(self.0.time_ms() + 10, 0, &[command]);
+        let entry = arbitrary::packed(self.0.time_ms().plus_ms(10).as_ms(), 0, &[command]);
         let replies = self.0.apply(&entry).unwrap().replies;
         assert_eq!(self.0.validate(), Ok(()));
         replies.into_iter().next().unwrap()
@@ -41,9 +42,9 @@ impl Fixture {
 
     /// Runs a command that must be rejected without changing the map.
     fn rejected(&mut self, command: Command) -> Rejection {
-        self.0.apply(&arbitrary::packed(self.0.time_ms() + 10, 0, &[])).unwrap();
+        self.0.apply(&arbitrary::packed(self.0.time_ms().plus_ms(10).as_ms(), 0, &[])).unwrap();
         let digest = self.0.digest();
-        let entry = arbitrary::packed(self.0.time_ms(), 0, &[command]);
+        let entry = arbitrary::packed(self.0.time_ms().as_ms(), 0, &[command]);
         let reply = self.0.apply(&entry).unwrap().replies.remove(0);
         assert_eq!(self.0.digest(), digest, "a rejected command changed the map");
         let Reply::Rejected(rejection) = reply else { panic!("not rejected: {reply:?}") };
@@ -103,11 +104,32 @@ fn mismatch(current: Option<u64>) -> Rejection {
 fn set_preserves_creation_time() {
     let mut fixture = Fixture::new();
     let first = fixture.written(set_full("one", Content::Text, Expiry::AfterMs(500), Condition::Absent));
-    assert_eq!(first, Written { version: 1, created: true, expiry_time: Some(1_510), value: None, len: 3 });
+    assert_eq!(
+        first,
+        Written {
+            version: 1,
+            created: true,
+            expiry_time: Some(GroupTime::from_ms(1_510)),
+            value: None,
+            len: 3
+        }
+    );
     let second = fixture.written(set_full("2", Content::Json, Expiry::Keep, Condition::Version(1)));
-    assert_eq!(second, Written { version: 2, created: false, expiry_time: Some(1_510), value: None, len: 1 });
+    assert_eq!(
+        second,
+        Written {
+            version: 2,
+            created: false,
+            expiry_time: Some(GroupTime::from_ms(1_510)),
+            value: None,
+            len: 1
+        }
+    );
     let entry = fixture.entry();
-    assert_eq!((entry.created_ms, entry.modified_ms, entry.content), (1_010, 1_020, Content::Json));
+    assert_eq!(
+        (entry.created_ms, entry.modified_ms, entry.content),
+        (GroupTime::from_ms(1_010), GroupTime::from_ms(1_020), Content::Json)
+    );
     assert_eq!(fixture.written(set("3")).expiry_time, None);
 }
 
@@ -143,7 +165,7 @@ fn expired_key_is_absent_for_every_command() {
 fn zero_ttl_expires_immediately() {
     let mut fixture = Fixture::new();
     let written = fixture.written(set_full("v", Content::Octets, Expiry::AfterMs(0), Condition::None));
-    assert_eq!(written.expiry_time, Some(1_010));
+    assert_eq!(written.expiry_time, Some(GroupTime::from_ms(1_010)));
     assert_eq!(fixture.0.get(&k()), Lookup::Miss);
     assert_eq!(fixture.0.stats().keys, 0);
 }
@@ -169,9 +191,9 @@ fn touch_and_persist_change_expiry_time_and_version_only() {
     assert_eq!(fixture.rejected(persist(Condition::Version(1))), mismatch(None));
     fixture.run(set_full("value", Content::Text, Expiry::Never, Condition::None));
     let before = fixture.entry();
-    let now = fixture.0.time_ms() + 10;
-    assert_eq!(fixture.written(touch(70, Condition::Version(1))).expiry_time, Some(now + 70));
-    assert_eq!(fixture.entry(), Entry { version: 2, expiry_time: Some(now + 70), ..before.clone() });
+    let now = fixture.0.time_ms().plus_ms(10);
+    assert_eq!(fixture.written(touch(70, Condition::Version(1))).expiry_time, Some(now.plus_ms(70)));
+    assert_eq!(fixture.entry(), Entry { version: 2, expiry_time: Some(now.plus_ms(70)), ..before.clone() });
     assert_eq!(fixture.written(persist(Condition::None)).version, 3);
     assert_eq!(fixture.entry(), Entry { version: 3, ..before });
 }

@@ -1,5 +1,7 @@
 //! Tests of a group's copy of the namespaces.
 
+use quorate_primitives::time::{ClusterTime, GroupTime};
+
 use super::*;
 use crate::map::{Lookup, NamespaceEpochs, NamespaceTable, SlotSet};
 
@@ -63,12 +65,12 @@ fn slots_arrive_only_from_a_group_with_the_same_namespaces() {
     for namespace_epoch in [1, 3, 2] {
         let reply = fixture.run(Command::AcquireSlots(AcquireSlots {
             id,
-            start_ms: u64::MAX,
+            start_ms: GroupTime::MAX,
             from: 2,
             slots: SlotSet::all(),
             version: 0,
             namespace_epoch,
-            expired_requests_until_ms: 0,
+            expired_requests_until_ms: ClusterTime::ZERO,
             removed: Vec::new(),
             keys: Vec::new(),
         }));

@@ -133,7 +133,7 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn apply(map: &mut TtlMap, command: Command) -> Reply {
-    map.apply(&arbitrary::packed(map.time_ms(), 0, &[command])).unwrap().replies.remove(0)
+    map.apply(&arbitrary::packed(map.time_ms().as_ms(), 0, &[command])).unwrap().replies.remove(0)
 }
 
 fn entry_of(map: &TtlMap, key: &Key) -> Option<Entry> {
@@ -179,7 +179,7 @@ impl Twins {
     /// versions and fill tokens.
     fn pause(&mut self, pause_ms: u64) {
         for map in [&mut self.direct, &mut self.prepared] {
-            map.apply(&arbitrary::packed(map.time_ms() + pause_ms, 0, &[])).unwrap();
+            map.apply(&arbitrary::packed(map.time_ms().plus_ms(pause_ms).as_ms(), 0, &[])).unwrap();
         }
         self.direct.keyspace.raise_version(self.prepared.version());
         self.prepared.keyspace.raise_version(self.direct.version());

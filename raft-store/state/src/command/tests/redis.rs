@@ -1,11 +1,13 @@
 //! Tests of the Redis commands, except transactions.
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 
 impl Fixture {
     /// Returns the expiry time that the next command, 10 ms later, sets for a TTL of `ms`.
     fn expiry_time_in(&self, ms: u64) -> Option<u64> {
-        Some(self.0.time_ms() + 10 + ms)
+        Some(self.0.time_ms().plus_ms(10).plus_ms(ms).as_ms())
     }
 
     fn at(&self, key: &Key) -> Option<Entry> {
@@ -70,18 +72,28 @@ fn expire_conditions_treat_no_expiry_time_as_latest() {
     );
     assert_eq!(fixture.rejected(expire(u64::MAX, Later)), Rejection::ConditionNotMet);
     let expiry_time = fixture.expiry_time_in(500);
-    assert_eq!(fixture.written(expire(500, Sooner)).expiry_time, expiry_time);
-    assert_eq!(fixture.entry(), Entry { version: 2, expiry_time, ..before });
+    assert_eq!(fixture.written(expire(500, Sooner)).expiry_time, expiry_time.map(GroupTime::from_ms));
+    assert_eq!(
+        fixture.entry(),
+        Entry { version: 2, expiry_time: expiry_time.map(GroupTime::from_ms), ..before }
+    );
     assert_eq!(fixture.rejected(expire(600, WithoutExpiryTime)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(400, Later)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(600, Sooner)), Rejection::ConditionNotMet);
     for (ttl_ms, only) in [(600, Later), (300, Sooner), (200, WithExpiryTime), (900, Always)] {
         let expiry_time = fixture.expiry_time_in(ttl_ms);
-        assert_eq!(fixture.written(expire(ttl_ms, only)).expiry_time, expiry_time, "{only:?}");
+        assert_eq!(
+            fixture.written(expire(ttl_ms, only)).expiry_time,
+            expiry_time.map(GroupTime::from_ms),
+            "{only:?}"
+        );
     }
     fixture.run(persist(Condition::None));
     let expiry_time = fixture.expiry_time_in(100);
-    assert_eq!(fixture.written(expire(100, WithoutExpiryTime)).expiry_time, expiry_time);
+    assert_eq!(
+        fixture.written(expire(100, WithoutExpiryTime)).expiry_time,
+        expiry_time.map(GroupTime::from_ms)
+    );
 
     // Each command runs 10 ms after the previous one, so 90 and then 80 ms give the same expiry time again.
     assert_eq!(
@@ -90,7 +102,7 @@ fn expire_conditions_treat_no_expiry_time_as_latest() {
         "an equal expiry time is not later"
     );
     assert_eq!(fixture.rejected(expire(80, Sooner)), Rejection::ConditionNotMet, "nor sooner");
-    assert_eq!(fixture.entry().expiry_time, expiry_time);
+    assert_eq!(fixture.entry().expiry_time, expiry_time.map(GroupTime::from_ms));
 }
 
 #[test]
@@ -247,7 +259,7 @@ fn expired_destination_counts_as_absent() {
     };
     for (command, expired) in [(rename(k(), other(), true), 1), (copy(k(), other(), false), 2)] {
         fixture.run(set("v"));
-        let entry = arbitrary::packed(fixture.0.time_ms() + 10, 0, &[short_lived()]);
+        let entry = arbitrary::packed(fixture.0.time_ms().plus_ms(10).as_ms(), 0, &[short_lived()]);
         fixture.0.apply(&entry).unwrap();
         assert!(fixture.written(command).created);
         fixture.run(Command::Delete(Delete { key: other(), condition: Condition::None }));

@@ -117,8 +117,8 @@ fn invalid_and_abandoned_values_are_dropped() {
     let rejection = fixture.rejected(stage_commands(ID, &WHOLE, empty).remove(0));
     assert!(matches!(rejection, Rejection::InvalidArgument(_)), "{rejection:?}");
     fixture.stage(ID, &WHOLE, ValueWriter::new(hash(), CHUNK_BYTES));
-    let stalled_ms = fixture.0.time_ms() + STAGED_VALUE_TTL_MS;
-    assert!(fixture.0.overdue(stalled_ms - 1).is_empty());
+    let stalled_ms = fixture.0.time_ms().plus_ms(STAGED_VALUE_TTL_MS);
+    assert!(fixture.0.overdue(stalled_ms.minus_ms(1)).is_empty());
     assert_eq!(fixture.0.overdue(stalled_ms), [OverdueTxn::AbandonedCopy(ID)]);
     fixture.run(finish(ID, false));
     assert_eq!(fixture.staged_bytes(), 0);

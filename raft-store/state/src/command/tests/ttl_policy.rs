@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 use crate::map::{DryRun, NamespaceEpochs, NamespaceTable, TtlPolicy, ValuePart};
 
@@ -18,7 +20,7 @@ impl Fixture {
     /// Returns the key's remaining TTL after a command.
     fn ttl_ms_after(&mut self, command: Command) -> Option<u64> {
         self.run(command);
-        self.entry().expiry_time.map(|expiry_time| expiry_time - self.0.time_ms())
+        self.entry().expiry_time.map(|expiry_time| expiry_time.ms_since(self.0.time_ms()))
     }
 }
 
@@ -96,12 +98,12 @@ fn jitter_applies_only_to_unconditional_sets() {
 #[test]
 fn scratch_map_ttl_has_no_jitter_and_survives_commit() {
     let mut fixture = with_policy(Some(1_000), None, 50);
-    let mut scratch = DryRun::new(7, fixture.0.keyspace().ttl_policies());
-    scratch.add(&k(), None, 0);
+    let mut scratch = DryRun::new(GroupTime::from_ms(7), fixture.0.keyspace().ttl_policies());
+    scratch.add(&k(), None, GroupTime::ZERO);
     scratch.run(&set_for(Expiry::Default));
 
     // The dry run's clock is at 7 ms, and the default TTL is added without jitter.
-    assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().expiry_time, Some(1_007));
+    assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().expiry_time, Some(GroupTime::from_ms(1_007)));
     let [command] = &scratch.commands()[..] else { panic!("one key has changed") };
     assert_eq!(fixture.ttl_ms_after(command.clone()), Some(1_000));
     scratch.run(&persist(Condition::None));

@@ -1,6 +1,7 @@
 //! Tests of the expiry index against a sorted multiset, and of its memory use.
 
 use proptest::prelude::*;
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::command::arbitrary::cases;
@@ -15,9 +16,9 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let any_item = || {
-        let expiry_time = prop_oneof![9 => 0..40u64, 1 => Just(EXPIRY_TIME_MS_MAX)];
+        let expiry_time = prop_oneof![9 => 0..40u64, 1 => Just(EXPIRY_TIME_MS_MAX.as_ms())];
         (expiry_time, prop_oneof![0..3u16, Just(SLOTS - 1)], 0..3u32)
-            .prop_map(|(d, s, h)| ExpiryItem::new(d, s, h))
+            .prop_map(|(d, s, h)| ExpiryItem::new(GroupTime::from_ms(d), s, h))
     };
     let step = prop_oneof![
         12 => any_item().prop_map(Step::Insert),
@@ -48,10 +49,10 @@ proptest! {
                     }
                 }
                 Step::TakeExpired(now_ms, max) => {
-                    let expired = model.iter().take_while(|expired| expired.expiry_time_ms() <= now_ms).count();
-                    prop_assert_eq!(index.count_expired(now_ms), expired);
+                    let expired = model.iter().take_while(|expired| expired.expiry_time_ms() <= GroupTime::from_ms(now_ms)).count();
+                    prop_assert_eq!(index.count_expired(GroupTime::from_ms(now_ms)), expired);
                     let expected: Vec<ExpiryItem> = model.drain(..expired.min(max)).collect();
-                    prop_assert_eq!(index.take_expired(now_ms, max), expected);
+                    prop_assert_eq!(index.take_expired(GroupTime::from_ms(now_ms), max), expected);
                 }
                 Step::Retain(slot) => {
                     index.retain(|item| item.slot() != slot);
@@ -77,7 +78,9 @@ fn item_fields_round_trip() {
         (item.expiry_time_ms(), item.slot(), item.hash()),
         (EXPIRY_TIME_MS_MAX, SLOTS - 1, u32::MAX - 1)
     );
-    assert!(ExpiryItem::new(1, 0, 0) > ExpiryItem::new(0, SLOTS - 1, u32::MAX));
+    assert!(
+        ExpiryItem::new(GroupTime::from_ms(1), 0, 0) > ExpiryItem::new(GroupTime::ZERO, SLOTS - 1, u32::MAX)
+    );
     assert_eq!(size_of::<ExpiryItem>(), 12);
 }
 
@@ -87,11 +90,11 @@ fn item_fields_round_trip() {
 fn ascending_expiry_times_fill_runs() {
     let mut index = ExpiryIndex::default();
     for n in 0..10_000 {
-        index.insert(ExpiryItem::new(n, 0, 0));
+        index.insert(ExpiryItem::new(GroupTime::from_ms(n), 0, 0));
     }
     assert_eq!(index.runs.len(), 10_000 / RUN_ITEMS_MAX);
     for n in (0..10_000).filter(|n| n % 100 != 0) {
-        index.remove(ExpiryItem::new(n, 0, 0));
+        index.remove(ExpiryItem::new(GroupTime::from_ms(n), 0, 0));
     }
     assert!(index.runs.len() <= 2 * 100 / (RUN_ITEMS_MAX / 2), "{} runs for 100 items", index.runs.len());
     let capacity: usize = index.runs.iter().map(|run| run.items.capacity()).sum();

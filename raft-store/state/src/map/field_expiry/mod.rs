@@ -18,6 +18,7 @@ use quorate_primitives::limits::{
     EXPIRED_FIELDS_REMOVED_PER_COMMAND, EXPIRED_FIELDS_REMOVED_PER_ENTRY, EXPIRED_HASHES_PER_ENTRY,
     EXPIRED_REMOVED_PER_COMMAND,
 };
+use quorate_primitives::time::GroupTime;
 
 use super::{EventClass, KeyLocation, KeyRef, KeyView, RecordValue, SlotSet, Slots, Stamp, TtlMap};
 use crate::collection::{Collection, CollectionKind};
@@ -28,11 +29,11 @@ use crate::command::{Command, Content};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldIndex {
     /// The hashes in slots that the group owns, each with its earliest field expiry time.
-    owned: BTreeSet<(u64, Key)>,
+    owned: BTreeSet<(GroupTime, Key)>,
     /// The hashes in slots that are migrating, whose fields must not expire here. The source of a migration
     /// sends only the changes since a version that it has already copied, so the destination must not
     /// change its copy.
-    unowned: BTreeSet<(u64, Key)>,
+    unowned: BTreeSet<(GroupTime, Key)>,
 }
 
 impl FieldIndex {
@@ -53,8 +54,8 @@ impl FieldIndex {
         &mut self,
         key: KeyRef<'_>,
         is_owned: bool,
-        before: Option<u64>,
-        after: Option<u64>,
+        before: Option<GroupTime>,
+        after: Option<GroupTime>,
     ) {
         if before.is_none() && after.is_none() {
             return;
@@ -88,11 +89,11 @@ impl FieldIndex {
         self.unowned.retain(|(_, key)| !slots.contains(key.slot()));
     }
 
-    pub(super) fn next_expiry_time(&self) -> Option<u64> {
+    pub(super) fn next_expiry_time(&self) -> Option<GroupTime> {
         self.owned.first().map(|(expiry_time, _)| *expiry_time)
     }
 
-    fn first_due(&self, now_ms: u64) -> Option<&Key> {
+    fn first_due(&self, now_ms: GroupTime) -> Option<&Key> {
         self.owned.first().filter(|(expiry_time, _)| *expiry_time <= now_ms).map(|(_, key)| key)
     }
 }
@@ -101,7 +102,7 @@ impl KeyView<'_> {
     /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time (the
     /// group's replicated clock), whichever is later. A `now_ms` of 0 thus means group time. Returns `None`
     /// if the key's fields cannot expire now, because it is locked or its slot is not owned.
-    pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
+    pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: GroupTime) -> Option<GroupTime> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.
         self.keyspace.field_index().first_due(now_ms)?;
@@ -128,10 +129,10 @@ impl TtlMap {
             return true;
         }
         for key in command.keys() {
-            if *budget > 0 && self.view().fields_due_since(key.into(), 0).is_some() {
+            if *budget > 0 && self.view().fields_due_since(key.into(), GroupTime::ZERO).is_some() {
                 *budget -= self.expire_fields(key, *budget);
             }
-            if *budget == 0 && self.view().fields_due_since(key.into(), 0).is_some() {
+            if *budget == 0 && self.view().fields_due_since(key.into(), GroupTime::ZERO).is_some() {
                 return false;
             }
         }

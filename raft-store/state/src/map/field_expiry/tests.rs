@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::limits::EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::chunk::{Value, ValueAssembler, ValueWriter};
@@ -41,7 +42,7 @@ fn expiring(count: usize, expiry_time_ms: u64) -> Collection {
     hash.insert(b"kept", b"v");
     for number in 0..count {
         hash.insert(number.to_string().as_bytes(), b"v");
-        hash.set_expiry_time(number.to_string().as_bytes(), expiry_time_ms);
+        hash.set_expiry_time(number.to_string().as_bytes(), GroupTime::from_ms(expiry_time_ms));
     }
     Collection::Hash(hash)
 }
@@ -88,7 +89,10 @@ fn backlog_of_fields_is_limited_per_entry_and_never_seen_by_a_command() {
 
     // The log entry has removed as many fields as it may, which leaves 200 expired ones and `kept`.
     assert!(matches!(&left.content, Content::Collection(hash) if hash.len() == 201));
-    assert_eq!(map.view().fields_due_since((&key("h")).into(), 0), Some(110));
+    assert_eq!(
+        map.view().fields_due_since((&key("h")).into(), GroupTime::ZERO),
+        Some(GroupTime::from_ms(110))
+    );
     assert!(!map.meets(&key("h"), Condition::Version(left.version)));
 
     let chunks: Vec<_> = ChunkWriter::new(map.freeze()).collect();
@@ -122,7 +126,7 @@ fn field_expiry_times_survive_chunks() {
             assembler.push(&chunk).unwrap();
         }
         let content = assembler.finish().unwrap().content;
-        assert_eq!(content.field_expiry_time(), Some(480));
+        assert_eq!(content.field_expiry_time(), Some(GroupTime::from_ms(480)));
         assert_eq!(content, Content::Collection(collection));
     }
 }
@@ -138,17 +142,17 @@ fn field_expiry_times_are_converted_between_clocks() {
     let import = Command::Import(Import { replaces: true, keys: vec![copied] });
     let mut target = TtlMap::owning_all();
     target.apply(&packed(7_000, 1_100, &[import])).unwrap();
-    assert_eq!((target.validate(), target.next_expiry_time()), (Ok(()), Some(7_050)));
+    assert_eq!((target.validate(), target.next_expiry_time()), (Ok(()), Some(GroupTime::from_ms(7_050))));
 
     // The hash is read at the source's time 110, when the field has 40 ms left.
-    let mut scratch = DryRun::new(9_000, &TtlPolicies::new());
-    scratch.add(&key("h"), Some(entry(&source, "h")), 110);
-    scratch.add(&key("other"), None, 110);
+    let mut scratch = DryRun::new(GroupTime::from_ms(9_000), &TtlPolicies::new());
+    scratch.add(&key("h"), Some(entry(&source, "h")), GroupTime::from_ms(110));
+    scratch.add(&key("other"), None, GroupTime::from_ms(110));
     scratch.run(&on("h", "hset g v"));
     assert_eq!(scratch.commands(), [on("h", "hset g v")], "writing the result would move the expiry time");
     scratch.run(&Command::Rename(Rename { from: key("h"), to: key("other"), if_absent: false }));
     apply(&mut target, 7_001, &scratch.commands());
-    assert_eq!(entry(&target, "other").content.field_expiry_time(), Some(7_041));
+    assert_eq!(entry(&target, "other").content.field_expiry_time(), Some(GroupTime::from_ms(7_041)));
 }
 
 /// `RESTORE` with a TTL and without `REPLACE` is such a write.
@@ -158,10 +162,10 @@ fn dry_run_commits_the_field_ttls_of_a_hash_that_is_written_like_a_lock() {
     let content = Content::Collection(expiring(1, 50));
     let expiry = Expiry::AfterMs(500);
     let condition = Condition::Absent;
-    let mut scratch = DryRun::new(9_000, &TtlPolicies::new());
-    scratch.add(&key("h"), None, 100);
+    let mut scratch = DryRun::new(GroupTime::from_ms(9_000), &TtlPolicies::new());
+    scratch.add(&key("h"), None, GroupTime::from_ms(100));
     scratch.run(&Command::Set(Set { key: key("h"), value, content, expiry, condition }));
     let mut map = TtlMap::owning_all();
     apply(&mut map, 100, &scratch.commands());
-    assert_eq!(entry(&map, "h").content.field_expiry_time(), Some(150));
+    assert_eq!(entry(&map, "h").content.field_expiry_time(), Some(GroupTime::from_ms(150)));
 }

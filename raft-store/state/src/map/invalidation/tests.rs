@@ -1,6 +1,8 @@
 //! Tests of invalidation by tag or prefix. An invalidation hides the matching entries at once. A scan
 //! removes them later, and then the invalidation itself is purged.
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 use crate::command::arbitrary::packed;
 use crate::command::{Command, Delete, Evict, Expiry, PurgeInvalidations, Reply, Set, Txn};
@@ -70,7 +72,8 @@ fn invalidated_entries_are_collected_then_purged() {
     let mut from = Some(Position::default());
     let mut found = 0;
     while let Some(position) = from {
-        let InvalidatedKeys { victims, next, .. } = map.view().invalidated_keys(position, 40, 0);
+        let InvalidatedKeys { victims, next, .. } =
+            map.view().invalidated_keys(position, 40, GroupTime::ZERO);
         found += victims.len();
         from = next;
         apply(&mut map, Command::Evict(Evict { victims }));

@@ -28,6 +28,7 @@ use quorate_primitives::limits::{
     BATCH_COMMANDS_MAX, EXPIRY_TIME_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING,
 };
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 
 use super::keyspace::BulkLoad;
 use super::{
@@ -56,7 +57,7 @@ pub struct CopiedKey {
 struct IncomingSlots {
     id: TxnId,
     /// The group time at which the last keys arrived, ms.
-    since_ms: u64,
+    since_ms: GroupTime,
     slots: SlotSet,
 }
 
@@ -74,7 +75,7 @@ impl CopiedKey {
             let times =
                 [&mut entry.created_ms, &mut entry.modified_ms].into_iter().chain(&mut entry.expiry_time);
             for time_ms in times {
-                *time_ms = time_ms.saturating_add_signed(by_ms);
+                *time_ms = time_ms.shifted(by_ms);
             }
             entry.content.shift_field_expiry_times(by_ms);
         }
@@ -233,22 +234,26 @@ impl IncomingMigration {
     }
 
     /// Returns the ID of the migration if it has stalled.
-    pub(super) fn abandoned(&self, now_ms: u64) -> Option<TxnId> {
+    pub(super) fn abandoned(&self, now_ms: GroupTime) -> Option<TxnId> {
         let incoming = self.0.as_ref()?;
-        (incoming.since_ms + STAGED_SLOTS_TTL_MS <= now_ms).then_some(incoming.id)
+        (incoming.since_ms.plus_ms(STAGED_SLOTS_TTL_MS) <= now_ms).then_some(incoming.id)
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_option(out, self.0.as_deref(), |out, incoming| {
             put_txn_id(out, incoming.id);
-            put_u64(out, incoming.since_ms);
+            put_u64(out, incoming.since_ms.as_ms());
             put_slot_set(out, &incoming.slots);
         });
     }
 
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let incoming = input.option(|input| {
-            Ok(IncomingSlots { id: txn_id(input)?, since_ms: input.u64()?, slots: slot_set(input)? })
+            Ok(IncomingSlots {
+                id: txn_id(input)?,
+                since_ms: GroupTime::from_ms(input.u64()?),
+                slots: slot_set(input)?,
+            })
         })?;
         Ok(Self(incoming.map(Arc::new)))
     }
@@ -272,8 +277,12 @@ fn stage_key(keyspace: &mut Keyspace, load: &mut BulkLoad, at: KeyLocation<'_>, 
     let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.min(EXPIRY_TIME_MS_MAX));
     // `restart` returns the expiry time unchanged. It restarts the TTL only as a seeded bug (a mutant), which
     // the tests must detect.
-    let restart = |expiry_time| {
-        if mutant!(MigrationResetsTtl) { now_ms + expiry_time - modified_ms } else { expiry_time }
+    let restart = |expiry_time: GroupTime| {
+        if mutant!(MigrationResetsTtl) {
+            now_ms.shifted(expiry_time.ms_ahead_of(modified_ms))
+        } else {
+            expiry_time
+        }
     };
     let created_ms = entry.created_ms.min(modified_ms);
     let is_lock = copied.is_lock && expiry_time.is_some();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_primitives::time::{ClusterTime, GroupTime};
 
 use super::*;
 use crate::command::arbitrary::packed;
@@ -85,12 +86,12 @@ fn acquire(from: &mut TtlMap) -> Command {
     let slots = from.txns().released_slots(ID).unwrap();
     Command::AcquireSlots(AcquireSlots {
         id: ID,
-        start_ms: AHEAD_MS,
+        start_ms: GroupTime::from_ms(AHEAD_MS),
         from: 1,
         slots,
         version,
         namespace_epoch: 0,
-        expired_requests_until_ms: 0,
+        expired_requests_until_ms: ClusterTime::ZERO,
         removed,
         keys,
     })
@@ -124,9 +125,9 @@ fn migration_preserves_keys_versions_and_expiry_times() {
     assert_eq!((from.stats().keys, from.next_expiry_time(), from.has_txns()), (0, None, false));
 
     let shifted = |entry: Entry| Entry {
-        expiry_time: entry.expiry_time.map(|expiry_time| expiry_time + AHEAD_MS),
-        created_ms: entry.created_ms + AHEAD_MS,
-        modified_ms: entry.modified_ms + AHEAD_MS,
+        expiry_time: entry.expiry_time.map(|expiry_time| expiry_time.plus_ms(AHEAD_MS)),
+        created_ms: entry.created_ms.plus_ms(AHEAD_MS),
+        modified_ms: entry.modified_ms.plus_ms(AHEAD_MS),
         ..entry
     };
     let after = ["changed", "deleted", "kept", "added"].map(|name| entry(&to, name));
@@ -190,9 +191,9 @@ fn newer_copy_aborts_older_copy() {
     let keys = from.migration_source().copy_keys([key("kept")]);
     let late = Command::CopySlots(CopySlots { id: ID, start: None, keys });
     assert_eq!(apply(&mut to, AHEAD_MS, late), Reply::Rejected(Rejection::Aborted));
-    assert_eq!(to.overdue(0), []);
+    assert_eq!(to.overdue(GroupTime::ZERO), []);
     to.apply(&packed(2 * AHEAD_MS + STAGED_SLOTS_TTL_MS, 0, &[])).unwrap();
-    assert_eq!(to.overdue(0), [crate::map::OverdueTxn::AbandonedCopy(TxnId(6))]);
+    assert_eq!(to.overdue(GroupTime::ZERO), [crate::map::OverdueTxn::AbandonedCopy(TxnId(6))]);
     let mut own = owning(SlotSet::all());
     let own_slot = Command::CopySlots(CopySlots { id: ID, start: begins, keys: Vec::new() });
     assert_eq!(apply(&mut own, 1, own_slot), Reply::Rejected(Rejection::Aborted));

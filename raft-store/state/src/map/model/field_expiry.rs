@@ -2,11 +2,13 @@
 //! map. The tests have so few fields that the map's limit on removals per log entry is never reached, so
 //! the model removes all expired fields at once.
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 use crate::collection::Collection;
 
 /// Returns the fields of an entry that have an expiry time, the earliest first.
-pub(super) fn field_expiry_times(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
+pub(super) fn field_expiry_times(entry: &Entry) -> Vec<(GroupTime, Vec<u8>)> {
     let Content::Collection(Collection::Hash(hash)) = &entry.content else { return Vec::new() };
     let mut all: Vec<_> =
         hash.iter().filter_map(|(field, _)| Some((hash.expiry_time(field)?, field.to_vec()))).collect();
@@ -16,13 +18,13 @@ pub(super) fn field_expiry_times(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
 
 impl Model {
     /// Returns the earliest field expiry time of a key, unless its fields cannot expire now.
-    pub(super) fn field_expiry_time(&self, key: &Key) -> Option<u64> {
+    pub(super) fn field_expiry_time(&self, key: &Key) -> Option<GroupTime> {
         let (expiry_time, _) = field_expiry_times(self.entries.get(key)?).into_iter().next()?;
         (self.owned.contains(key.slot()) && !self.is_locked(key)).then_some(expiry_time)
     }
 
     pub(super) fn expire_all_fields(&mut self) {
-        let mut hashes: Vec<(u64, Key)> =
+        let mut hashes: Vec<(GroupTime, Key)> =
             self.entries.keys().filter_map(|key| Some((self.field_expiry_time(key)?, key.clone()))).collect();
         hashes.sort();
         for (_, key) in hashes {

@@ -2,6 +2,8 @@
 //! times are Unix times, and are converted to *group time*, the replicated clock in `time_ms`. Imported
 //! entries get new versions, above all their old ones.
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 
 impl Model {
@@ -29,7 +31,8 @@ impl Model {
                 continue;
             }
 
-            let to_group_time = |time_ms: u64| (time_ms + self.time_ms).saturating_sub(self.wall_ms);
+            let to_group_time =
+                |time_ms: GroupTime| time_ms.plus_ms(self.time_ms.as_ms()).minus_ms(self.wall_ms.as_ms());
             let entry = copied.entry.clone().map(|entry| {
                 let modified_ms = to_group_time(entry.modified_ms).min(self.time_ms);
                 let created_ms = to_group_time(entry.created_ms).min(modified_ms);

@@ -2,6 +2,8 @@
 //! A lock is a key whose JSON value has its owner and its fencing token, which is the version of the write
 //! that created it.
 
+use quorate_primitives::time::GroupTime;
+
 use super::*;
 
 impl Model {
@@ -48,7 +50,7 @@ impl Model {
     /// Returns the expiry time of the lock under a key, if `new` is that same lock. Writing a lock again
     /// must not take away time that its owner was granted, even if the namespace's maximum TTL has been
     /// lowered since. The keys of locks begin with `lock:`.
-    pub(super) fn granted_expiry_time(&self, key: &Key, new: &Entry) -> Option<u64> {
+    pub(super) fn granted_expiry_time(&self, key: &Key, new: &Entry) -> Option<GroupTime> {
         let old = self.entries.get(key).filter(|_| key.user_key().starts_with(b"lock:"))?;
         if lock_in(old).ok()? == lock_in(new).ok()? { old.expiry_time } else { None }
     }

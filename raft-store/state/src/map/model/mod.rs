@@ -8,6 +8,7 @@ use bytes::Bytes;
 use collections::{is_collection, is_of};
 use migration::check_copied;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use txn::ModelTxn;
 
 use super::record::INLINE_VALUE_BYTES_MAX;
@@ -29,9 +30,9 @@ mod txn;
 #[derive(Debug, Clone)]
 pub(super) struct Model {
     /// Group time: the replicated clock that log entries advance, by which keys expire.
-    pub(super) time_ms: u64,
+    pub(super) time_ms: GroupTime,
     /// The leader's Unix time in the log entry that last set `time_ms`.
-    pub(super) wall_ms: u64,
+    pub(super) wall_ms: UnixTime,
     /// The counter that numbers the group's writes.
     pub(super) version: u64,
     /// Increases whenever the owned slots change.
@@ -82,7 +83,7 @@ impl Model {
         }
     }
 
-    pub(super) fn apply(&mut self, time_ms: u64, wall_ms: u64, commands: &[Command]) -> Replies {
+    pub(super) fn apply(&mut self, time_ms: GroupTime, wall_ms: UnixTime, commands: &[Command]) -> Replies {
         if time_ms >= self.time_ms {
             self.time_ms = time_ms;
             self.wall_ms = wall_ms;
@@ -127,7 +128,7 @@ impl Model {
         }
     }
 
-    pub(super) fn next_expiry_time(&self) -> Option<u64> {
+    pub(super) fn next_expiry_time(&self) -> Option<GroupTime> {
         let unlocked = self.entries.iter().filter(|(key, _)| !self.is_locked(key));
         unlocked.flat_map(|(key, entry)| [entry.expiry_time, self.field_expiry_time(key)]).flatten().min()
     }
@@ -161,7 +162,7 @@ impl Model {
     }
 
     fn remove_expired(&mut self, commands: usize) {
-        let mut expired: Vec<(u64, u16, u32, Key)> = (self.entries.iter())
+        let mut expired: Vec<(GroupTime, u16, u32, Key)> = (self.entries.iter())
             .filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key))
             .map(|(key, entry)| (entry.expiry_time.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
             .collect();
@@ -253,7 +254,7 @@ impl Model {
             }
             Command::Expire(c) => self.expire(c),
             Command::ExpireAt(c) => {
-                let ttl_ms = c.at_ms.saturating_sub(self.wall_ms);
+                let ttl_ms = c.at_ms.ms_since(self.wall_ms);
                 self.expire(&crate::command::Expire { key: c.key.clone(), ttl_ms, only: c.only })
             }
             Command::SetRange(c) => self.set_range(c),
@@ -386,7 +387,8 @@ impl Model {
         entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
         entry.version = self.version;
         if let Some(max_ms) = self.ttl_policies.get(&key.namespace()).and_then(|policy| policy.max_ms) {
-            let latest = self.after(max_ms).max(self.granted_expiry_time(key, &entry).unwrap_or(0));
+            let latest =
+                self.after(max_ms).max(self.granted_expiry_time(key, &entry).unwrap_or(GroupTime::ZERO));
             entry.expiry_time = Some(entry.expiry_time.map_or(latest, |expiry_time| expiry_time.min(latest)));
         }
         let created = self.visible(key).is_none();
@@ -407,7 +409,7 @@ impl Model {
             (Expiry::AtMs(at_ms), _) if at_ms <= self.wall_ms => {
                 return self.delete(&Delete { key: c.key.clone(), condition: Condition::None });
             }
-            (Expiry::AtMs(at_ms), _) => Some(self.after(at_ms - self.wall_ms)),
+            (Expiry::AtMs(at_ms), _) => Some(self.after(at_ms.ms_since(self.wall_ms))),
             (Expiry::JitteredMs(ms), _)
                 if matches!(c.condition, Condition::None | Condition::TagsSince(_)) =>
             {
@@ -430,13 +432,13 @@ impl Model {
     }
 
     /// Returns the expiry time for a TTL of `ms`. The map has 48 bits for it.
-    fn after(&self, ms: u64) -> u64 {
-        self.time_ms.saturating_add(ms).min((1 << 48) - 1)
+    fn after(&self, ms: u64) -> GroupTime {
+        self.time_ms.plus_ms(ms).min(GroupTime::from_ms((1 << 48) - 1))
     }
 
     /// Returns the expiry time that the next write of this key gets for a TTL of `ms`, shortened by the
     /// namespace's jitter, which keeps keys from all expiring at once.
-    fn jittered_expiry_time(&self, key: &Key, ms: u64) -> u64 {
+    fn jittered_expiry_time(&self, key: &Key, ms: u64) -> GroupTime {
         match self.ttl_policies.get(&key.namespace()) {
             Some(policy) => {
                 self.after(policy.with_jitter(policy.max_ms.map_or(ms, |max| ms.min(max)), self.version + 1))
@@ -446,7 +448,7 @@ impl Model {
     }
 
     /// Returns the expiry time that the next write of this key gets without an explicit TTL.
-    fn default_expiry_time(&self, key: &Key) -> Option<u64> {
+    fn default_expiry_time(&self, key: &Key) -> Option<GroupTime> {
         let policy = self.ttl_policies.get(&key.namespace())?;
         policy.default_ms.or(policy.max_ms).map(|ms| self.jittered_expiry_time(key, ms))
     }
@@ -465,7 +467,7 @@ impl Model {
         &mut self,
         key: &Key,
         on: Condition,
-        expiry_time: Option<u64>,
+        expiry_time: Option<GroupTime>,
     ) -> Result<Reply, Rejection> {
         let old = self.current(key, on)?.ok_or(Rejection::Missing)?;
         self.store(key, Entry { expiry_time, ..old }, None)
@@ -479,7 +481,7 @@ impl Model {
             version: 0,
             expiry_time: c.ttl_ms.map(|ms| self.after(ms)).or(self.default_expiry_time(&c.key)),
             created_ms: self.time_ms,
-            modified_ms: 0,
+            modified_ms: GroupTime::ZERO,
         };
         let old = self.current_string(&c.key, c.condition)?.map(decompressed);
         let old = old.or(c.init.map(fresh)).ok_or(Rejection::Missing)?;
@@ -500,7 +502,7 @@ impl Model {
             version: 0,
             expiry_time: self.default_expiry_time(&c.key),
             created_ms: self.time_ms,
-            modified_ms: 0,
+            modified_ms: GroupTime::ZERO,
         });
         let content = match old.content.base() {
             Content::Json => return Err(Rejection::WrongContent),
@@ -533,18 +535,23 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
     let tags_len = entry.content.tags().map_or(0, |tags| tags.iter().map(|tag| 1 + tag.len()).sum());
     let tags_len = if tags_len == 0 { 0 } else { 2 + varint(tags_len as u64) + tags_len };
 
-    let modified_len = match entry.modified_ms - entry.created_ms {
+    let modified_len = match entry.modified_ms.ms_since(entry.created_ms) {
         0 => 0,
         later => varint(later),
     };
-    let expiry_time_len =
-        entry.expiry_time.map_or(0, |expiry_time| varint(expiry_time.wrapping_sub(entry.modified_ms)));
+    let expiry_time_len = entry
+        .expiry_time
+        .map_or(0, |expiry_time| varint(expiry_time.as_ms().wrapping_sub(entry.modified_ms.as_ms())));
     let field_expiry_time =
         field_expiry::field_expiry_times(entry).first().map(|(expiry_time, _)| *expiry_time);
-    let fields_len = field_expiry_time
-        .map_or(0, |expiry_time| varint(expiry_time) + key_len + FIELD_EXPIRY_TIME_OVERHEAD_BYTES as usize);
-    let numbers_len =
-        varint(entry.version) + varint(entry.created_ms) + modified_len + expiry_time_len + fields_len;
+    let fields_len = field_expiry_time.map_or(0, |expiry_time| {
+        varint(expiry_time.as_ms()) + key_len + FIELD_EXPIRY_TIME_OVERHEAD_BYTES as usize
+    });
+    let numbers_len = varint(entry.version)
+        + varint(entry.created_ms.as_ms())
+        + modified_len
+        + expiry_time_len
+        + fields_len;
 
     let record_len = 1
         + namespace_len

@@ -2,6 +2,7 @@
 //! `64 << 20` is the length of the longest string (`VALUE_BYTES_CEILING`).
 
 use num_bigint::{BigInt, BigUint, Sign};
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 
@@ -118,7 +119,7 @@ impl Model {
             version: 0,
             expiry_time: self.default_expiry_time(&c.key),
             created_ms: self.time_ms,
-            modified_ms: 0,
+            modified_ms: GroupTime::ZERO,
         });
         let numbers = [&old.value, &c.by].map(|text| number(text).ok_or(Rejection::NotAFloat));
         let [(old_units, old_places), (by, by_places)] = [numbers[0].clone()?, numbers[1].clone()?];

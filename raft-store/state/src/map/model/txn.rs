@@ -3,6 +3,7 @@
 //! `Model::decided` has `None` for a commit, and the time of an abort.
 
 use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 
@@ -70,7 +71,9 @@ impl Model {
 
     pub(super) fn purge_aborts(&mut self) {
         let now_ms = self.time_ms;
-        self.decided.retain(|_, since| since.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
+        self.decided.retain(|_, since| {
+            since.is_none_or(|since| now_ms.minus_ms(since) <= GroupTime::from_ms(TXN_ABORT_RECORD_TTL_MS))
+        });
     }
 
     pub(super) fn blocks(&self, command: &Command) -> bool {
@@ -148,8 +151,8 @@ impl Model {
     }
 
     /// Rejects a transaction that is decided, or so old that the record of its abort may have been purged.
-    pub(super) fn check_can_commit(&self, id: TxnId, start_ms: u64) -> Result<(), Rejection> {
-        let is_late = self.time_ms > start_ms.saturating_add(TXN_DECIDED_WITHIN_MS);
+    pub(super) fn check_can_commit(&self, id: TxnId, start_ms: GroupTime) -> Result<(), Rejection> {
+        let is_late = self.time_ms > start_ms.plus_ms(TXN_DECIDED_WITHIN_MS);
         if is_late || self.decided.contains_key(&id) { Err(Rejection::Aborted) } else { Ok(()) }
     }
 
@@ -161,7 +164,7 @@ impl Model {
             txn.is_queried = true;
             return Ok(Reply::Done);
         }
-        self.decided.insert(c.id, Some(self.time_ms));
+        self.decided.insert(c.id, Some(self.time_ms.as_ms()));
         Ok(Reply::Decided(false))
     }
 

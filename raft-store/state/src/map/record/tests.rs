@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::collection::CollectionKind;
@@ -20,12 +21,14 @@ fn written(stamp: &Stamp, content: &Content, value: &[u8]) -> Vec<u8> {
 
 fn stamp() -> impl Strategy<Value = Stamp> {
     let time = || prop_oneof![0..1000u64, any::<u64>()];
-    let expiry_time = prop::option::of(prop_oneof![0..2000u64, 0..=EXPIRY_TIME_MS_MAX]);
+    let expiry_time = prop::option::of(
+        prop_oneof![0..2000u64, 0..=EXPIRY_TIME_MS_MAX.as_ms()].prop_map(GroupTime::from_ms),
+    );
     (any::<u64>(), time(), time(), expiry_time).prop_map(|(version, a, b, expiry_time)| Stamp {
         version,
         expiry_time,
-        created_ms: a.min(b),
-        modified_ms: a.max(b),
+        created_ms: GroupTime::from_ms(a.min(b)),
+        modified_ms: GroupTime::from_ms(a.max(b)),
         is_lock: expiry_time.is_some() && a < b,
     })
 }
@@ -37,13 +40,19 @@ fn content() -> impl Strategy<Value = Content> {
 /// Snapshots outlive the binary that wrote them, so changing these bytes requires a new format version.
 #[test]
 fn record_encoding_is_stable() {
-    let bare = Stamp { version: 5, expiry_time: None, created_ms: 300, modified_ms: 300, is_lock: false };
+    let bare = Stamp {
+        version: 5,
+        expiry_time: None,
+        created_ms: GroupTime::from_ms(300),
+        modified_ms: GroupTime::from_ms(300),
+        is_lock: false,
+    };
     assert_eq!(written(&bare, &Content::Text, b"v"), b"\x12\x03\0\x06k{tag}\x05\xac\x02\x01v");
     let full = Stamp {
         version: 1 << 20,
-        expiry_time: Some(1_000),
-        created_ms: 300,
-        modified_ms: 301,
+        expiry_time: Some(GroupTime::from_ms(1_000)),
+        created_ms: GroupTime::from_ms(300),
+        modified_ms: GroupTime::from_ms(301),
         is_lock: true,
     };
     let media = Content::Media(Bytes::from_static(b"a/b"));

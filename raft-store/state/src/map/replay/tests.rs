@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use crate::command::arbitrary::{cases, commands, key};
 use crate::command::{
@@ -44,7 +45,7 @@ fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> 
         let tag = ProposalTag { id, acknowledged_below, acknowledged: vec![number.saturating_sub(3)] };
         builder.tag(TaggedProposal::new(tag, 0..commands.len()));
     }
-    builder.finish(time_ms, number)
+    builder.finish(GroupTime::from_ms(time_ms), UnixTime::from_ms(number))
 }
 
 /// A log, with flags that split it into replay batches. Time sometimes goes back, as it can after a leader

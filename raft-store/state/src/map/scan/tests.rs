@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_primitives::time::GroupTime;
 
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
@@ -82,7 +83,7 @@ proptest! {
         let mut seen = Vec::new();
         for (by, commands, limit) in steps {
             let Some(position) = from else { break };
-            map.apply(&packed(map.time_ms() + by, 0, &commands)).unwrap();
+            map.apply(&packed(map.time_ms().plus_ms(by).as_ms(), 0, &commands)).unwrap();
             let now = live(&map);
             stayed.retain(|key| now.contains(key));
             ever.extend(now.iter().cloned());
@@ -175,10 +176,13 @@ fn scan_filters_by_prefix_namespace_and_slots() {
 fn scan_skips_expired_keys_and_reports_earliest_expiry_time() {
     let with = |name, ms| set(0, name, Bytes::from_static(b"v"), Expiry::AfterMs(ms));
     let mut map = filled(100, &[with("a", 10), with("b", 20), with("c", 30)]);
-    assert_eq!(map.view().scan(&request(Position::default(), 9)).unwrap().expiry_time, Some(110));
+    assert_eq!(
+        map.view().scan(&request(Position::default(), 9)).unwrap().expiry_time,
+        Some(GroupTime::from_ms(110))
+    );
     map.apply(&packed(110, 0, &[])).unwrap();
     let page = map.view().scan(&request(Position::default(), 9)).unwrap();
-    assert_eq!((page.found.len(), page.expiry_time), (2, Some(120)));
+    assert_eq!((page.found.len(), page.expiry_time), (2, Some(GroupTime::from_ms(120))));
 }
 
 #[test]

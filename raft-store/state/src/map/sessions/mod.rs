@@ -23,6 +23,7 @@ use quorate_primitives::limits::{
     DETACHED_BYTES_MAX, SESSION_BYTES_MAX, SESSION_REPLY_BYTES_MIN, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX,
 };
 use quorate_primitives::mutant;
+use quorate_primitives::time::GroupTime;
 
 use crate::command::{ProposalId, ProposalTag, Rejection, Reply, Sender, TaggedProposal, put_reply_list};
 
@@ -32,7 +33,7 @@ pub(crate) struct Sessions {
     all: BTreeMap<Sender, Session>,
     /// No session expires before this group time. It only saves `expire` from visiting the sessions for
     /// every log entry, and is not replicated.
-    next_expiry_ms: u64,
+    next_expiry_ms: GroupTime,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -40,7 +41,7 @@ struct Session {
     /// Proposals with lower sequence numbers are acknowledged or expired. They are never applied from now on.
     forgotten_below: u64,
     /// The group time of the sender's last proposal, ms.
-    active_ms: u64,
+    active_ms: GroupTime,
     /// The outcome of each proposal that is not acknowledged yet, by sequence number.
     records: BTreeMap<u64, Record>,
     /// The sum of the records' `bytes`.
@@ -111,7 +112,7 @@ impl Sessions {
     pub(super) fn admit(
         &mut self,
         TaggedProposal { tag, commands, .. }: &TaggedProposal,
-        now_ms: u64,
+        now_ms: GroupTime,
     ) -> bool {
         let ProposalId { sender, sequence } = tag.id;
         let session = self.touch(sender, now_ms);
@@ -124,7 +125,13 @@ impl Sessions {
     }
 
     /// Stores the replies of an admitted proposal. `buffer` is scratch space.
-    pub(super) fn store(&mut self, id: ProposalId, time_ms: u64, replies: &[Reply], buffer: &mut Vec<u8>) {
+    pub(super) fn store(
+        &mut self,
+        id: ProposalId,
+        time_ms: GroupTime,
+        replies: &[Reply],
+        buffer: &mut Vec<u8>,
+    ) {
         // A later proposal in the same entry may have acknowledged this one, after its sender gave up.
         let Some(session) = self.all.get_mut(&id.sender) else { return };
         let Some(record) = session.records.get_mut(&id.sequence) else { return };
@@ -140,7 +147,7 @@ impl Sessions {
 
     /// Does the same as [`Self::admit`] for a delegated proposal, which another node commits on the
     /// sender's behalf. No record is created yet, so the commit may be attempted again if it is rejected.
-    pub(crate) fn accepts(&mut self, tag: &ProposalTag, now_ms: u64) -> bool {
+    pub(crate) fn accepts(&mut self, tag: &ProposalTag, now_ms: GroupTime) -> bool {
         self.touch(tag.id.sender, now_ms).accepts(tag)
     }
 
@@ -149,7 +156,7 @@ impl Sessions {
     }
 
     /// Stores the result of a delegated proposal that was accepted and has committed.
-    pub(crate) fn store_delegated(&mut self, id: ProposalId, now_ms: u64, result: Bytes) {
+    pub(crate) fn store_delegated(&mut self, id: ProposalId, now_ms: GroupTime, result: Bytes) {
         let mut encoded = Vec::new();
         put_reply_list(&mut encoded, now_ms, &[Reply::Recovered(result)]);
         let bytes = encoded.len().max(SESSION_REPLY_BYTES_MIN);
@@ -160,7 +167,7 @@ impl Sessions {
     /// Applies [`Recover`](crate::command::Recover). `Decided(false)` means that the proposal was not
     /// applied and never will be, `Locked` that the sender must query again, and `Missing` that the outcome
     /// is no longer known.
-    pub(crate) fn recover(&mut self, id: ProposalId, now_ms: u64) -> Result<Reply, Rejection> {
+    pub(crate) fn recover(&mut self, id: ProposalId, now_ms: GroupTime) -> Result<Reply, Rejection> {
         let session = self.touch(id.sender, now_ms);
         if id.sequence < session.forgotten_below {
             return Err(Rejection::Missing);
@@ -180,14 +187,14 @@ impl Sessions {
 
     /// Drops the records of senders that have been silent for [`SESSION_TTL_MS`]. The emptied session stays,
     /// so that an expired proposal is not mistaken for one that never arrived.
-    pub(super) fn expire(&mut self, now_ms: u64) {
+    pub(super) fn expire(&mut self, now_ms: GroupTime) {
         if now_ms < self.next_expiry_ms {
             return;
         }
-        self.next_expiry_ms = now_ms.saturating_add(SESSION_TTL_MS);
+        self.next_expiry_ms = now_ms.plus_ms(SESSION_TTL_MS);
         for session in self.all.values_mut() {
             let Some((&last, _)) = session.records.last_key_value() else { continue };
-            let expiry_ms = session.active_ms.saturating_add(SESSION_TTL_MS);
+            let expiry_ms = session.active_ms.plus_ms(SESSION_TTL_MS);
             if expiry_ms <= now_ms {
                 session.forget_below(last.saturating_add(1));
             } else {
@@ -197,7 +204,7 @@ impl Sessions {
     }
 
     /// Returns a sender's session, which is created if necessary, and postpones its expiry.
-    fn touch(&mut self, sender: Sender, now_ms: u64) -> &mut Session {
+    fn touch(&mut self, sender: Sender, now_ms: GroupTime) -> &mut Session {
         if !self.all.contains_key(&sender) {
             // Every restart of a node begins a new session, so the oldest ones must be dropped. Only one
             // incarnation of a node is alive, but several are kept, because the last messages of earlier

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use crate::command::{
     BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, DelegatedResult, Expiry, Get, Incr,
@@ -48,7 +49,10 @@ fn apply_at(map: &mut TtlMap, time_ms: u64, commands: &[(Option<ProposalTag>, Co
             builder.tag(TaggedProposal::new(tag, position..position + 1));
         }
     }
-    let entry = CommandBatch::from_bytes(builder.finish(time_ms, 0).as_bytes().clone()).unwrap();
+    let entry = CommandBatch::from_bytes(
+        builder.finish(GroupTime::from_ms(time_ms), UnixTime::ZERO).as_bytes().clone(),
+    )
+    .unwrap();
     map.apply(&entry).unwrap().replies
 }
 
@@ -220,7 +224,7 @@ fn retried_command_holds_back_the_rest_of_its_proposal_only() {
     builder.tag(TaggedProposal::new(tag(1, 0, &[]).unwrap(), 3..4));
     let locked = Reply::Rejected(Rejection::Locked);
     let expected = [Reply::Found(None), locked.clone(), locked, Reply::Found(None)];
-    assert_eq!(map.apply(&builder.finish(1, 0)).unwrap().replies, expected);
+    assert_eq!(map.apply(&builder.finish(GroupTime::from_ms(1), UnixTime::ZERO)).unwrap().replies, expected);
 }
 
 #[test]
@@ -242,7 +246,7 @@ fn retried_command_does_not_hold_back_the_other_requests_of_its_proposal() {
         commands: 0..6,
         request_starts: vec![1, 3, 4],
     });
-    let replies = map.apply(&builder.finish(1, 0)).unwrap().replies;
+    let replies = map.apply(&builder.finish(GroupTime::from_ms(1), UnixTime::ZERO)).unwrap().replies;
     let is_retried: Vec<bool> =
         replies.iter().map(|reply| *reply == Reply::Rejected(Rejection::Locked)).collect();
     assert_eq!(is_retried, [false, true, true, false, true, true]);

@@ -19,6 +19,8 @@ mod tests;
 use std::sync::Arc;
 
 pub(crate) use node::LeafCursor;
+use quorate_primitives::time::GroupTime;
+
 use node::TableNode;
 
 use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};
@@ -101,7 +103,7 @@ impl SlotTable {
         self.root.near(hash)
     }
 
-    pub(crate) fn key_expiring_at(&self, hash: KeyHash, expiry_time: u64) -> Option<KeyRef<'_>> {
+    pub(crate) fn key_expiring_at(&self, hash: KeyHash, expiry_time: GroupTime) -> Option<KeyRef<'_>> {
         Some(self.find_by_stamp(hash, |stamp| stamp.expiry_time == Some(expiry_time))?.record.key)
     }
 

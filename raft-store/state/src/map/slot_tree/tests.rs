@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::KEY_BYTES_MAX;
+use quorate_primitives::time::GroupTime;
 
 use super::super::record::{RecordValue, Stamp, put_head};
 use super::super::{Record, usage};
@@ -59,8 +60,13 @@ fn empty_and_long_keys_mix_with_short_ones() {
 
 /// Puts an entry whose value is `value_len` times the version's last byte.
 fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Option<EntrySummary> {
-    let stamp =
-        Stamp { version, expiry_time: Some(version % 3), created_ms: 0, modified_ms: 0, is_lock: false };
+    let stamp = Stamp {
+        version,
+        expiry_time: Some(GroupTime::from_ms(version % 3)),
+        created_ms: GroupTime::ZERO,
+        modified_ms: GroupTime::ZERO,
+        is_lock: false,
+    };
     let key = key(number);
     let value = vec![version as u8; value_len];
     let key = KeyRef::from(&key);
@@ -134,7 +140,7 @@ proptest! {
             } else {
                 (remove(&mut table, number), model.remove(&position))
             };
-            prop_assert_eq!(old.map(|old| old.expiry_time), expected.map(|(version, _)| Some(version % 3)));
+            prop_assert_eq!(old.map(|old| old.expiry_time), expected.map(|(version, _)| Some(GroupTime::from_ms(version % 3))));
             if version % 50 == 0 {
                 agree(&table, &model)?;
             }
@@ -146,7 +152,7 @@ proptest! {
         }
         for (hash, expiry_time) in model.keys().map(|(hash, _)| *hash).zip([0, 1, 2].into_iter().cycle()) {
             let expected = model.iter().find(|((h, _), (version, _))| *h == hash && version % 3 == expiry_time);
-            prop_assert_eq!(table.key_expiring_at(hash, expiry_time), expected.map(|((_, key), _)| key.into()));
+            prop_assert_eq!(table.key_expiring_at(hash, GroupTime::from_ms(expiry_time)), expected.map(|((_, key), _)| key.into()));
         }
     }
 }

@@ -16,6 +16,7 @@ use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::GroupTime;
 
 use super::{Decision, GroupTxns, Intent, LockedKey, PreparedTxn};
 use crate::chunk::Value;
@@ -54,7 +55,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
         put_txn_id(out, *id);
         mutant!(SnapshotOmitsQueries => let is_queried = &false);
         put_value(out, &(participants, *is_queried, results));
-        put_u64(out, *since_ms);
+        put_u64(out, since_ms.as_ms());
         put_varint(out, *command_bytes);
 
         put_varint(out, keys.len() as u64);
@@ -79,7 +80,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
             Decision::Committed(since_ms, groups) => (since_ms, Some(groups)),
             Decision::Aborted(since_ms) => (since_ms, None),
         };
-        put_u64(out, *since_ms);
+        put_u64(out, since_ms.as_ms());
         put_value(out, &groups);
     }
 }
@@ -133,7 +134,7 @@ pub(crate) fn txns(
             id,
             PreparedTxn {
                 participants,
-                since_ms,
+                since_ms: GroupTime::from_ms(since_ms),
                 is_queried,
                 command_bytes,
                 keys,
@@ -148,8 +149,8 @@ pub(crate) fn txns(
         let id = txn_id(input)?;
         let since_ms = input.u64()?;
         let decision = match input.value()? {
-            Some(groups) => Decision::Committed(since_ms, groups),
-            None => Decision::Aborted(since_ms),
+            Some(groups) => Decision::Committed(GroupTime::from_ms(since_ms), groups),
+            None => Decision::Aborted(GroupTime::from_ms(since_ms)),
         };
         txns.decide(id, decision);
     }
@@ -190,11 +191,19 @@ fn intent_entry(
     let len = content.uncompressed_len(&bytes)? as u64;
     let fits = version <= head.version
         && created_ms <= modified_ms
-        && modified_ms <= head.time_ms
-        && expiry_time.is_none_or(|expiry_time| expiry_time <= EXPIRY_TIME_MS_MAX)
+        && modified_ms <= head.time_ms.as_ms()
+        && expiry_time.is_none_or(|expiry_time| expiry_time <= EXPIRY_TIME_MS_MAX.as_ms())
         && content.check().is_ok();
     if !fits {
         return Err(DecodeError::Invalid("entry of a prepared transaction"));
     }
-    Ok(Entry { value: bytes, len, content, version, expiry_time, created_ms, modified_ms })
+    Ok(Entry {
+        value: bytes,
+        len,
+        content,
+        version,
+        expiry_time: expiry_time.map(GroupTime::from_ms),
+        created_ms: GroupTime::from_ms(created_ms),
+        modified_ms: GroupTime::from_ms(modified_ms),
+    })
 }

@@ -45,6 +45,7 @@ use quorate_primitives::limits::{
     TXN_PREPARED_COLLECTION_BYTES_MAX, TXNS_DECIDED_MAX,
 };
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, mutant};
 
 use super::keyspace::KeyWrite;
@@ -70,7 +71,7 @@ struct GroupTxns {
     /// The lock table, indexed by slot and key hash. It is derived from `prepared`.
     locks: BTreeMap<(Slot, KeyHash), Vec<LockEntry>>,
     /// The abort records by their time. It is derived from `decided`.
-    aborts: BTreeSet<(u64, TxnId)>,
+    aborts: BTreeSet<(GroupTime, TxnId)>,
     /// The sum of [`PreparedTxn::bytes`].
     prepared_bytes: usize,
 }
@@ -81,7 +82,7 @@ struct PreparedTxn {
     /// The groups on which the transaction's outcome depends.
     participants: Vec<GroupId>,
     /// The group time of the prepare, in ms.
-    since_ms: u64,
+    since_ms: GroupTime,
     /// Whether a resolver has found the transaction prepared here. The resolver may then commit it, so the
     /// coordinator may no longer abort it.
     is_queried: bool,
@@ -159,8 +160,8 @@ impl LockedKey {
 #[derive(Debug, Clone)]
 enum Decision {
     /// The transaction committed. These participants may not have finished yet.
-    Committed(u64, Vec<GroupId>),
-    Aborted(u64),
+    Committed(GroupTime, Vec<GroupId>),
+    Aborted(GroupTime),
 }
 
 /// A transaction that has locked a key.
@@ -178,7 +179,7 @@ pub(super) struct KeyLock {
     /// Whether the key was present when it was locked, which keeps it from expiring.
     pub(super) is_present: bool,
     /// The group time at which the transaction was prepared, in ms.
-    since_ms: u64,
+    since_ms: GroupTime,
 }
 
 /// An unfinished transaction that this group's leader must drive to completion.
@@ -394,7 +395,7 @@ impl Transactions {
         id: TxnId,
         destination: GroupId,
         slots: SlotSet,
-        since_ms: u64,
+        since_ms: GroupTime,
     ) -> Result<(), Rejection> {
         if self.is_prepared(id) {
             return Err(Rejection::Aborted);
@@ -500,11 +501,16 @@ impl Transactions {
 impl Transactions {
     /// Checks that a transaction that began at `start_ms` is neither decided nor too old, and that there is
     /// space for its record. `Locked` makes the caller retry.
-    pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64, now_ms: u64) -> Result<(), Rejection> {
+    pub(crate) fn check_can_commit(
+        &self,
+        id: TxnId,
+        start_ms: GroupTime,
+        now_ms: GroupTime,
+    ) -> Result<(), Rejection> {
         let decided = self.shared.as_ref().map(|txns| &txns.decided);
         // Abort records are eventually purged. Rejecting late commits ensures that an aborted transaction
         // cannot commit after that.
-        let is_late = now_ms.saturating_sub(start_ms) > TXN_DECIDED_WITHIN_MS;
+        let is_late = now_ms.ms_since(start_ms) > TXN_DECIDED_WITHIN_MS;
         if is_late || decided.is_some_and(|decided| decided.contains_key(&id)) {
             return Err(Rejection::Aborted);
         }
@@ -520,14 +526,14 @@ impl Transactions {
         self.last_commit = keyspace.revision();
     }
 
-    fn insert_commit(&mut self, id: TxnId, participants: Vec<GroupId>, now_ms: u64) {
+    fn insert_commit(&mut self, id: TxnId, participants: Vec<GroupId>, now_ms: GroupTime) {
         mutant!(ForgetDecision => return);
         self.make_mut().decide(id, Decision::Committed(now_ms, participants));
     }
 
     /// Returns whether a transaction committed, or `None` if it is prepared. A transaction that this group
     /// does not know is recorded as aborted.
-    pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<Option<bool>, Rejection> {
+    pub(crate) fn resolve(&mut self, id: TxnId, now_ms: GroupTime) -> Result<Option<bool>, Rejection> {
         if let Some(decision) = self.shared.as_ref().and_then(|txns| txns.decided.get(&id)) {
             return Ok(Some(matches!(decision, Decision::Committed(..))));
         }
@@ -555,9 +561,9 @@ impl Transactions {
     }
 
     /// Deletes the abort records that are older than [`TXN_ABORT_RECORD_TTL_MS`].
-    pub(super) fn purge_aborts(&mut self, now_ms: u64) {
+    pub(super) fn purge_aborts(&mut self, now_ms: GroupTime) {
         while let Some(&(since_ms, id)) = self.shared.as_ref().and_then(|txns| txns.aborts.first())
-            && now_ms.saturating_sub(since_ms) > TXN_ABORT_RECORD_TTL_MS
+            && now_ms.ms_since(since_ms) > TXN_ABORT_RECORD_TTL_MS
         {
             self.forget_decisions(&[id]);
         }
@@ -588,7 +594,7 @@ impl Transactions {
     }
 
     /// Returns the group time (ms) at which an unfinished transaction was prepared.
-    pub fn prepared_since(&self, id: TxnId) -> Option<u64> {
+    pub fn prepared_since(&self, id: TxnId) -> Option<GroupTime> {
         Some(self.shared.as_ref()?.prepared.get(&id)?.since_ms)
     }
 
@@ -606,7 +612,7 @@ impl Transactions {
 
     /// Returns the undecided transactions that were prepared at or before `time_ms`, each with the groups on
     /// which its outcome depends.
-    pub fn prepared_by(&self, time_ms: u64) -> impl Iterator<Item = (TxnId, &[GroupId])> {
+    pub fn prepared_by(&self, time_ms: GroupTime) -> impl Iterator<Item = (TxnId, &[GroupId])> {
         let prepared = self.shared.iter().flat_map(|txns| &txns.prepared);
         prepared.filter(move |(_, txn)| txn.since_ms <= time_ms).map(|(id, txn)| (*id, &txn.participants[..]))
     }
@@ -680,12 +686,12 @@ impl Transactions {
     }
 
     /// Returns the group time (ms) when the oldest undecided transaction with pending writes was prepared.
-    pub fn undecided_since_any(&self) -> Option<u64> {
+    pub fn undecided_since_any(&self) -> Option<GroupTime> {
         self.prepared().filter(|txn| txn.hides_keys()).map(|txn| txn.since_ms).min()
     }
 
     /// Like [`Self::undecided_since_any`], for the writes to one slot.
-    pub fn undecided_since_in(&self, slot: Slot) -> Option<u64> {
+    pub fn undecided_since_in(&self, slot: Slot) -> Option<GroupTime> {
         let buckets = self.shared.as_ref()?.locks.range((slot, 0)..=(slot, KeyHash::MAX));
         let holders = buckets.flat_map(|(_, bucket)| bucket).flat_map(|(_, holders)| holders);
         holders.filter(|holder| holder.lock.is_hidden).map(|holder| holder.lock.since_ms).min()
@@ -698,7 +704,7 @@ impl Transactions {
     }
 
     /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`.
-    pub(super) fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
+    pub(super) fn overdue(&self, time_ms: GroupTime) -> Vec<OverdueTxn> {
         let Some(txns) = &self.shared else { return Vec::new() };
         let prepared = txns.prepared.iter().filter(|(_, txn)| txn.since_ms <= time_ms);
         let prepared = prepared.map(|(id, txn)| OverdueTxn::Prepared(*id, txn.participants.clone()));
@@ -727,14 +733,14 @@ impl Transactions {
 impl KeyView<'_> {
     /// If a read of this key at `now_ms` depends on an undecided transaction, returns the group time (ms)
     /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
-    pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
+    pub fn undecided_since(&self, key: &Key, now_ms: GroupTime) -> Option<GroupTime> {
         let at = KeyLocation::of(key);
         let lock = self.txns.key_lock(at)?;
         self.blocks_reads(lock, at, now_ms).then_some(lock.since_ms)
     }
 
     /// Like [`Self::undecided_since`], for a scan or a count of all keys.
-    pub fn key_set_undecided_since(&self, now_ms: u64) -> Option<u64> {
+    pub fn key_set_undecided_since(&self, now_ms: GroupTime) -> Option<GroupTime> {
         let is_overdue = |locked: &LockedKey| {
             let found = self.keyspace.find(KeyLocation::of(&locked.key));
             locked.is_present && found.is_some_and(|found| found.record.stamp.is_expired(now_ms))
@@ -755,7 +761,7 @@ impl KeyView<'_> {
     pub fn stays_blocked(
         &self,
         command: &Command,
-        now_ms: u64,
+        now_ms: GroupTime,
         is_finishing: impl Fn(TxnId) -> bool,
     ) -> bool {
         mutant!(ReleaseEarly => return false);
@@ -775,7 +781,7 @@ impl KeyView<'_> {
     ///
     /// In the second case, transactions that only read the key must wait too. Their read locks could
     /// otherwise overlap, and keep the key alive forever.
-    fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: u64) -> bool {
+    fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: GroupTime) -> bool {
         let is_due = |found: FoundRecord<'_>| {
             let mut expiry_times =
                 found.record.stamp.expiry_time.into_iter().chain(found.record.field_expiry_time);

@@ -27,6 +27,7 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::{
     DRY_RUN_REPLY_BYTES_MAX, EXPIRY_TIME_MS_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX,
 };
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use crate::collection::CollectionCall;
 use crate::command::{
@@ -86,9 +87,9 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
 
 /// Converts the field expiry times of a hash that was read at `read_ms` to a dry run's clock. All of them
 /// are in the future afterwards. That is safe, because the commit is valid only if no field has expired.
-fn convert_field_expiry_times(content: &mut Content, read_ms: u64, now_ms: u64) {
+fn convert_field_expiry_times(content: &mut Content, read_ms: GroupTime, now_ms: GroupTime) {
     if let Some(first) = content.field_expiry_time() {
-        content.shift_field_expiry_times(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
+        content.shift_field_expiry_times(now_ms.ms_ahead_of(read_ms.min(first.minus_ms(1))));
     }
 }
 
@@ -137,10 +138,10 @@ pub struct DryRun {
     omitted: BTreeSet<Key>,
     /// The group time at which a key was read. It is kept only for keys that have, or may have, an expiry
     /// time of their own or of a field.
-    read_ms: BTreeMap<Key, u64>,
+    read_ms: BTreeMap<Key, GroupTime>,
     /// The Unix times that commands have given as expiry times. The commit passes these on as Unix times
     /// instead of TTLs, so that they do not shift by the delay until it is applied.
-    unix_expiry_times: BTreeSet<u64>,
+    unix_expiry_times: BTreeSet<UnixTime>,
     /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
     store_names: BTreeMap<usize, &'static str>,
     /// The index of the first keyspace event of each of the last two commands.
@@ -161,7 +162,7 @@ pub struct KeyPresence<'a> {
 impl DryRun {
     /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because
     /// results may depend on the exact TTL.
-    pub fn new(time_ms: u64, ttl_policies: &TtlPolicies) -> Self {
+    pub fn new(time_ms: GroupTime, ttl_policies: &TtlPolicies) -> Self {
         let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
         Self {
             map: empty(time_ms, ttl_policies.iter().map(exact).collect()),
@@ -178,7 +179,7 @@ impl DryRun {
     }
 
     /// Moves the frozen clock to the Unix time `time_ms`. No key may have been added yet.
-    pub fn set_time(&mut self, time_ms: u64) {
+    pub fn set_time(&mut self, time_ms: GroupTime) {
         debug_assert!(self.read.is_empty());
         let mut map = empty(time_ms, self.map.keyspace.ttl_policies().clone());
         std::mem::swap(&mut map.events, &mut self.map.events);
@@ -201,7 +202,7 @@ impl DryRun {
     }
 
     /// Returns the dry run's frozen time, in ms.
-    pub fn time_ms(&self) -> u64 {
+    pub fn time_ms(&self) -> GroupTime {
         self.map.time_ms()
     }
 
@@ -227,10 +228,10 @@ impl DryRun {
 
     /// Adds a key as it was read at group time `read_ms`. Its times are converted to the dry run's clock,
     /// so it keeps its remaining TTL.
-    pub fn add(&mut self, key: &Key, mut entry: Option<Entry>, read_ms: u64) {
+    pub fn add(&mut self, key: &Key, mut entry: Option<Entry>, read_ms: GroupTime) {
         if let Some(entry) = &mut entry {
             let now_ms = self.map.time_ms();
-            let shifted = |time_ms: u64| now_ms.saturating_add(time_ms).saturating_sub(read_ms);
+            let shifted = |time_ms: GroupTime| time_ms.shifted(now_ms.ms_ahead_of(read_ms));
             entry.expiry_time =
                 entry.expiry_time.map(|expiry_time| shifted(expiry_time).min(EXPIRY_TIME_MS_MAX));
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
@@ -254,7 +255,7 @@ impl DryRun {
         let before = self.read.get(key)?.as_ref()?;
         let is_unchanged = self.entry(key, &ValuePart::Metadata)?.version == before.version
             && (!self.is_omitted(key) || self.calls_on(key).is_empty());
-        is_unchanged.then(|| self.time_ms().wrapping_sub(*read_ms).cast_signed())
+        is_unchanged.then(|| self.time_ms().ms_ahead_of(*read_ms))
     }
 
     /// Returns whether a key is a large collection that was added without its elements. Only its metadata
@@ -573,18 +574,19 @@ impl DryRun {
         let Entry { value, mut content, expiry_time, .. } = self.map.keyspace.stored(at)?;
 
         // In a `Set` command, field expiry times count from the time at which it is applied.
-        content.shift_field_expiry_times(-self.time_ms().cast_signed());
+        content.shift_field_expiry_times(-self.time_ms().as_ms().cast_signed());
         let expiry = self.expiry_of(expiry_time?);
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
     /// Converts an expiry time on the dry run's clock to the expiry option of the committing command: a
     /// Unix time if a command gave it as one, and otherwise a TTL.
-    fn expiry_of(&self, expiry_time: u64) -> Expiry {
-        if self.unix_expiry_times.contains(&expiry_time) {
-            Expiry::AtMs(expiry_time)
+    fn expiry_of(&self, expiry_time: GroupTime) -> Expiry {
+        let at_ms = expiry_time.as_unix_time();
+        if self.unix_expiry_times.contains(&at_ms) {
+            Expiry::AtMs(at_ms)
         } else {
-            Expiry::AfterMs(expiry_time.saturating_sub(self.time_ms()))
+            Expiry::AfterMs(expiry_time.ms_since(self.time_ms()))
         }
     }
 
@@ -615,7 +617,7 @@ impl DryRun {
         let is_same = !has_same_expiry_time && before.is_some_and(is_value);
 
         // In a `Set` command, field expiry times count from the time at which it is applied.
-        content.shift_field_expiry_times(-self.time_ms().cast_signed());
+        content.shift_field_expiry_times(-self.time_ms().as_ms().cast_signed());
         Some(match expiry_time.map_or(Expiry::Never, |expiry_time| self.expiry_of(expiry_time)) {
             Expiry::AfterMs(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
             Expiry::AtMs(at_ms) if is_same => {
@@ -644,7 +646,7 @@ fn create_and_delete(key: &Key) -> [Command; 2] {
 }
 
 /// Returns the Unix time at which a command makes its key expire, if it has one.
-fn unix_expiry_time(command: &Command) -> Option<u64> {
+fn unix_expiry_time(command: &Command) -> Option<UnixTime> {
     let expiry = match command {
         Command::ExpireAt(expire) => return Some(expire.at_ms),
         Command::Set(set) => set.expiry,
@@ -697,9 +699,9 @@ fn moves_field_expiry_times(result: &Command) -> bool {
 }
 
 /// Returns an empty map that owns all slots, with both its group time and its wall clock at `time_ms`.
-fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
+fn empty(time_ms: GroupTime, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
-    map.keyspace.advance(time_ms, time_ms);
+    map.keyspace.advance(time_ms, time_ms.as_unix_time());
     map.keyspace.set_namespaces(NamespaceTable { ttl_policies, ..NamespaceTable::default() });
     map.keyspace.track_deletions();
     map
@@ -714,7 +716,15 @@ mod tests {
         let len = value.len() as u64;
         let value = Bytes::from_static(value.as_bytes());
         let content = Content::Octets;
-        Entry { value, len, content, version: 70, expiry_time, created_ms: 10, modified_ms: 20 }
+        Entry {
+            value,
+            len,
+            content,
+            version: 70,
+            expiry_time: expiry_time.map(GroupTime::from_ms),
+            created_ms: GroupTime::from_ms(10),
+            modified_ms: GroupTime::from_ms(20),
+        }
     }
 
     fn key(name: &str) -> Key {
@@ -723,9 +733,9 @@ mod tests {
 
     #[test]
     fn empty_bit_op_commits_a_delete_of_an_absent_destination() {
-        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
-        scratch.add(&key("from"), None, 100);
-        scratch.add(&key("to"), None, 100);
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        scratch.add(&key("from"), None, GroupTime::from_ms(100));
+        scratch.add(&key("to"), None, GroupTime::from_ms(100));
         let operator = crate::command::BitOperator::Or;
         scratch.run(&Command::BitOp(BitOp {
             operator,
@@ -742,8 +752,8 @@ mod tests {
     /// Only a write with `Condition::Absent` is protected from eviction, in one group or as a write intent.
     #[test]
     fn dry_run_commits_a_lock_as_a_lock() {
-        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
-        scratch.add(&key("lock"), None, 100);
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        scratch.add(&key("lock"), None, GroupTime::from_ms(100));
         let value = Bytes::from_static(b"me");
         let content = Content::Octets;
         let expiry = Expiry::AfterMs(500);
@@ -770,8 +780,8 @@ mod tests {
 
         // This dry run stands for the group that has the list. `read` checks that it never sends more than
         // about one element.
-        let mut replica = DryRun::new(1_000, &TtlPolicies::new());
-        replica.add(&list, None, 1_000);
+        let mut replica = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        replica.add(&list, None, GroupTime::from_ms(1_000));
         replica.run(&on(call("rpush", (0..100).map(|byte| Bytes::from(vec![byte; 1_000])).collect())));
         let read = |replica: &DryRun, part| {
             let entry = replica.entry(&list, &part).unwrap();
@@ -781,8 +791,8 @@ mod tests {
             entry
         };
 
-        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
-        scratch.add(&list, Some(read(&replica, ValuePart::UnlessLarge)), 1_000);
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        scratch.add(&list, Some(read(&replica, ValuePart::UnlessLarge)), GroupTime::from_ms(1_000));
         let full = replica.entry(&list, &ValuePart::Full);
         let pop = on(call("lpop", Vec::new()));
         scratch.run(&pop);
@@ -808,13 +818,13 @@ mod tests {
 
     /// Returns a dry run in which `large` is a list of 1 MB, and `other` is absent.
     fn with_large_list() -> DryRun {
-        let mut replica = DryRun::new(1_000, &TtlPolicies::new());
-        replica.add(&key("large"), None, 1_000);
+        let mut replica = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        replica.add(&key("large"), None, GroupTime::from_ms(1_000));
         replica.run(&on("large", "rpush", vec![Bytes::from(vec![0; 1_000]); 1_000]));
         assert!(matches!(replica.commands()[..], [Command::Set(_)]), "a large result can be staged");
-        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
-        scratch.add(&key("large"), replica.entry(&key("large"), &ValuePart::Full), 1_000);
-        scratch.add(&key("other"), None, 1_000);
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        scratch.add(&key("large"), replica.entry(&key("large"), &ValuePart::Full), GroupTime::from_ms(1_000));
+        scratch.add(&key("other"), None, GroupTime::from_ms(1_000));
         scratch
     }
 
@@ -841,12 +851,12 @@ mod tests {
 
     #[test]
     fn dry_run_commits_one_command_per_key() {
-        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
         for (name, expiry_time) in [("counted", Some(150)), ("gone", None), ("kept", None), ("touched", None)]
         {
-            scratch.add(&key(name), Some(entry("5", expiry_time)), 100);
+            scratch.add(&key(name), Some(entry("5", expiry_time)), GroupTime::from_ms(100));
         }
-        scratch.add(&key("absent"), None, 100);
+        scratch.add(&key("absent"), None, GroupTime::from_ms(100));
         let condition = Condition::None;
         for _ in 0..2 {
             let incr = Incr { key: key("counted"), by: 1, init: None, ttl_ms: None, condition };
@@ -857,7 +867,10 @@ mod tests {
         scratch.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
 
         // The key had 50 ms left when it was read at time 100, and the dry run's clock is at 1,000.
-        assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().expiry_time, Some(1_050));
+        assert_eq!(
+            scratch.entry(&key("counted"), &ValuePart::Full).unwrap().expiry_time,
+            Some(GroupTime::from_ms(1_050))
+        );
         let value = Bytes::from_static(b"7");
         let content = Content::Octets;
         let expiry = Expiry::Keep;

@@ -265,6 +265,7 @@ impl KeyEvents {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_primitives::time::{GroupTime, UnixTime};
 
     use super::*;
     use crate::collection::CollectionCall;
@@ -305,8 +306,8 @@ mod tests {
         map.events().enable(true);
 
         apply(&mut map, 1000, &[set("k", Expiry::Never), on_list("hset", &["a", "1", "b", "2"])]);
-        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), ["g:del k"]);
-        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), [""; 0]);
+        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(UnixTime::from_ms(1000)))]), ["g:del k"]);
+        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(UnixTime::from_ms(1000)))]), [""; 0]);
 
         // With `@`, the expiry is a Unix time in ms. The wall clock is at 1,000.
         let expire_field = |at| on_list("hexpire", &[at, "always", "a"]);
@@ -319,10 +320,10 @@ mod tests {
         use crate::command::{Finish, Prepare, Rename, Txn, TxnId};
         use crate::map::{DryRun, TtlPolicies};
 
-        let mut scratch = DryRun::new(1, &TtlPolicies::new());
+        let mut scratch = DryRun::new(GroupTime::from_ms(1), &TtlPolicies::new());
         scratch.record_events(true);
         for name in ["l", "m"] {
-            scratch.add(&key(name), None, 1);
+            scratch.add(&key(name), None, GroupTime::from_ms(1));
         }
         scratch.run(&on_list("lpush", &["x"]));
         let savepoint = scratch.savepoint();

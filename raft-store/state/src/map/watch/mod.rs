@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{Key, NAMESPACE_BYTES, NamespaceId};
 use quorate_primitives::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyLocation, Revision, SlotSet};
@@ -75,7 +76,7 @@ pub struct ChangeRecord {
     /// counter, so they have the revision of the change before them.
     pub revision: Revision,
     /// The group time (the group's replicated clock) of the change, in ms.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
 }
 
 /// The kind of a change in the change feed.

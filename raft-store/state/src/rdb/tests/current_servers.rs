@@ -1,6 +1,8 @@
 //! What Redis 8.8 and Valkey 9.1 have added to the format. `cluster-tests/python/compat/migration/dataset.py`
 //! wrote the files.
 
+use quorate_primitives::time::{GroupTime, UnixTime};
+
 use super::*;
 use crate::collection::stream::StreamId;
 
@@ -33,7 +35,7 @@ fn value_of(items: &[RdbItem], name: &str) -> RdbValue {
 
 fn field_expiry_times(value: &RdbValue) -> [Option<u64>; 3] {
     let RdbValue::Collection(Collection::Hash(hash)) = value else { panic!("it is a hash") };
-    ["a", "b", "c"].map(|field| hash.expiry_time(field.as_bytes()))
+    ["a", "b", "c"].map(|field| hash.expiry_time(field.as_bytes()).map(GroupTime::as_ms))
 }
 
 #[test]
@@ -48,7 +50,10 @@ fn field_expiry_times_and_libraries_of_both_servers_are_read() {
             let expected = [Some(EXPIRY_TIME_MS), Some(EXPIRY_TIME_MS + 5000), None];
             assert_eq!(field_expiry_times(&value), expected);
             assert_eq!(field_expiry_times(&RdbValue::load(&value.dump().into()).unwrap()), expected);
-            assert_eq!(format_value(value.without_expired_fields(EXPIRY_TIME_MS + 5000).unwrap()), "c=3");
+            assert_eq!(
+                format_value(value.without_expired_fields(UnixTime::from_ms(EXPIRY_TIME_MS + 5000)).unwrap()),
+                "c=3"
+            );
         }
     }
 }
@@ -60,7 +65,7 @@ fn field_expiry_times_are_dumped_in_the_format_of_redis() {
     let value = RdbValue::load(&dump).unwrap();
     assert_eq!(field_expiry_times(&value), [Some(EXPIRY_TIME_MS), None, None]);
     assert_eq!(dump, value.dump());
-    assert_eq!(value.without_expired_fields(EXPIRY_TIME_MS), None);
+    assert_eq!(value.without_expired_fields(UnixTime::from_ms(EXPIRY_TIME_MS)), None);
 }
 
 #[test]
@@ -70,8 +75,10 @@ fn entries_released_by_xnack_stay_pending() {
         panic!("it is a stream")
     };
     let group = stream.groups.get(b"workers").unwrap();
-    let pending: Vec<_> =
-        group.pending_from(StreamId::ZERO).map(|entry| (entry.consumer, entry.delivered_ms == 0)).collect();
+    let pending: Vec<_> = group
+        .pending_from(StreamId::ZERO)
+        .map(|entry| (entry.consumer, entry.delivered_ms == UnixTime::ZERO))
+        .collect();
     assert_eq!(pending, [(&b"ann"[..], false), (&b""[..], true), (&b"ann"[..], false)]);
     assert_eq!(stream.groups.get(b"unread").unwrap().consumer_count(), 0);
 }

@@ -128,7 +128,7 @@ impl<D: MirrorDestination> Mirror<D> {
         let request = self.states_request(&KeyBatch::from([(key.clone(), deleted)]), "parts=true");
         let requested_ms = clock::wall_ms();
         let body = self.from.open(&request).await?;
-        let parts = StateParts::new(key.clone(), body, requested_ms..=clock::wall_ms());
+        let parts = StateParts::new(key.clone(), body, requested_ms.as_ms()..=clock::wall_ms().as_ms());
         self.stats.count(self.to.merge_parts(parts).await?);
         if D::RESOLVES_CONFLICTS {
             // Check whether the key was removed during the transfer. A full copy after a flush would miss it,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_primitives::key::Key;
+use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 use quorate_state::command::{
     BatchBuilder, Condition, Content, CopySlots, Expiry, Prepare, ReleaseSlots, Set, Txn,
 };
@@ -39,7 +40,10 @@ fn set(key: Key) -> Command {
 fn apply(maps: &mut Maps, (group, command): &(GroupId, Command)) {
     let mut batch = BatchBuilder::new();
     batch.push(command);
-    maps.entry(*group).or_default().apply(&batch.finish(1, 1)).unwrap();
+    maps.entry(*group)
+        .or_default()
+        .apply(&batch.finish(GroupTime::from_ms(1), UnixTime::from_ms(1)))
+        .unwrap();
 }
 
 /// Returns the maps after each group has applied the steps before its end.
@@ -115,11 +119,11 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
     let acquire = AcquireSlots {
         namespace_epoch: 0,
         id: ID,
-        start_ms: 1,
+        start_ms: GroupTime::from_ms(1),
         from: 1,
         slots: slots.clone(),
         version,
-        expired_requests_until_ms: 0,
+        expired_requests_until_ms: ClusterTime::ZERO,
         removed: Vec::new(),
         keys: Vec::new(),
     };

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 use quorate_config::read_consistency::Consistency;
+use quorate_primitives::time::GroupTime;
 use quorate_state::map::Revision;
 
 use super::*;
@@ -43,7 +44,15 @@ fn entry(value: Bytes, version: u64, modified_ms: u64) -> Entry {
     let len = value.len() as u64;
     let content = Content::Octets;
     let created_ms = modified_ms;
-    Entry { value, len, content, version, expiry_time: None, created_ms, modified_ms }
+    Entry {
+        value,
+        len,
+        content,
+        version,
+        expiry_time: None,
+        created_ms: GroupTime::from_ms(created_ms),
+        modified_ms: GroupTime::from_ms(modified_ms),
+    }
 }
 
 impl OneCluster {
@@ -58,7 +67,7 @@ impl OneCluster {
             entry: entry.clone(),
             revision: Revision(self.version),
             last_cross_group_commit: Revision(0),
-            time_ms: self.time_ms,
+            time_ms: GroupTime::from_ms(self.time_ms),
             consistency: Consistency::Linearizable,
             staleness_ms: None,
         });
@@ -76,7 +85,8 @@ impl OneCluster {
             self.version += 1;
             let time_ms = self.time_ms;
             let version = self.version;
-            self.changes.push(Change::Delete(KnownDeletion { time_ms, version }));
+            self.changes
+                .push(Change::Delete(KnownDeletion { time_ms: GroupTime::from_ms(time_ms), version }));
         }
     }
 

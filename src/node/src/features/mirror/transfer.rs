@@ -25,6 +25,7 @@ use quorate_group::{GroupQuery, wire};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::random;
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter, is_last};
@@ -96,7 +97,7 @@ impl PartWriter {
         let mut state = self.state.clone();
         // Otherwise the time of the transfer would be added to the key's TTL.
         if let MirroredState::Entry(_, _, time_ms) = &mut state {
-            *time_ms += self.read_at.elapsed().as_millis() as u64;
+            *time_ms = time_ms.plus_ms(self.read_at.elapsed().as_millis() as u64);
         }
         let mut out = vec![PART_FORMAT];
         put_value(&mut out, &(self.id, self.sequence, self.value_bytes));
@@ -153,7 +154,7 @@ pub struct PartAssembler {
     value: ValueAssembler,
     /// The entry without its value, and the time of its group's replicated clock (group time) at which it
     /// was read, in ms.
-    first: Option<(Entry, u64)>,
+    first: Option<(Entry, GroupTime)>,
 }
 
 impl PartAssembler {
@@ -180,11 +181,11 @@ impl PartAssembler {
     ///
     /// # Errors
     /// If the last part is missing.
-    pub fn finish(self) -> Result<Option<(Entry, u64)>> {
+    pub fn finish(self) -> Result<Option<(Entry, GroupTime)>> {
         let Some((entry, time_ms)) = self.first else { return Ok(None) };
         let mut value = self.value.finish().map_err(malformed)?;
         // The chunks contain the TTLs of fields instead of their expiry times.
-        value.content.shift_field_expiry_times(time_ms.cast_signed());
+        value.content.shift_field_expiry_times(time_ms.as_ms().cast_signed());
         Ok(Some((value.into_entry(&entry), time_ms)))
     }
 }
@@ -209,7 +210,7 @@ impl Requests {
         let mut value = Value::of(&entry);
         // The destination stages the chunks as they are, and a staged value stores the TTLs of its fields
         // instead of their expiry times.
-        value.content.shift_field_expiry_times(time_ms.cast_signed().saturating_neg());
+        value.content.shift_field_expiry_times(time_ms.as_ms().cast_signed().saturating_neg());
         let mut writer = PartWriter {
             id: start.id,
             sequence: 0,
@@ -230,7 +231,7 @@ impl Requests {
     /// Returns the key's state in the local map, which is at least as new as an earlier read at group time
     /// `time_ms`. An ordinary query cannot be used: its result ends after a large value, and so would lack
     /// the stamp that stores the state's rank.
-    fn applied_state(&self, start: &TransferStart, time_ms: u64) -> Result<MirroredState> {
+    fn applied_state(&self, start: &TransferStart, time_ms: GroupTime) -> Result<MirroredState> {
         let group = start.group;
         let moved = || Error::of_read(ErrorKind::Moving, "the key's slot has moved; try again").group(group);
         let replica = self.router.storage.replicas.get(group).ok_or_else(moved)?;

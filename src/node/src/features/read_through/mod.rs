@@ -27,6 +27,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::namespace::LoaderSettings;
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Condition, Content, Reply, Set, Tags};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_telemetry::metrics::Scrape;
@@ -77,7 +78,7 @@ impl LoadedKey {
         let Self::Bypassed(_) = self else { return None };
 
         // No group has been read, so the group and the time are placeholders.
-        let mut found = ReadOk::of_txn(0, None, 0, Consistency::Linearizable);
+        let mut found = ReadOk::of_txn(0, None, GroupTime::ZERO, Consistency::Linearizable);
         self.complete(&mut found);
         Some(found)
     }

@@ -205,6 +205,7 @@ pub(super) async fn read_page(
 #[cfg(test)]
 mod tests {
     use quorate_primitives::key::Key;
+    use quorate_primitives::time::GroupTime;
 
     use super::*;
 
@@ -212,7 +213,12 @@ mod tests {
     fn page(changes: Vec<(ChangeKind, u64)>, version: u64) -> UnorderedPage {
         let placed = (0..).zip(changes).map(|(index, (what, version))| PositionedChange {
             position: ChangePosition { index, item: 0 },
-            change: ChangeRecord { kind: what, version, revision: Revision(version), time_ms: 0 },
+            change: ChangeRecord {
+                kind: what,
+                version,
+                revision: Revision(version),
+                time_ms: GroupTime::ZERO,
+            },
         });
         UnorderedPage {
             changes: placed.collect(),

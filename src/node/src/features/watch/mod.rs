@@ -32,6 +32,7 @@ use quorate_group::{ChangesAfter, PositionedChange, SlotOwnership, WatchedKeys};
 use quorate_primitives::GroupId;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_state::map::{ChangeKind, ChangeRecord, Entry, Revision, ValuePart};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -66,12 +67,12 @@ pub struct DeliveredChange {
     pub is_large: bool,
     /// The time of the group's replicated clock at which the entry was read, in ms, or 0 if it was not
     /// read.
-    pub time_ms: u64,
+    pub time_ms: GroupTime,
 }
 
 impl DeliveredChange {
     fn without_entry(batch: &Arc<ChangeBatch>, index: usize) -> Self {
-        Self { batch: batch.clone(), index, entry: None, is_large: false, time_ms: 0 }
+        Self { batch: batch.clone(), index, entry: None, is_large: false, time_ms: GroupTime::ZERO }
     }
 
     /// Returns the record that describes this change.
@@ -367,7 +368,8 @@ impl Watcher {
         consistency: Consistency,
     ) -> Result<(), ()> {
         let value_bytes_max = chunk_bytes() as u64;
-        let is_missing = |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == 0;
+        let is_missing =
+            |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == GroupTime::ZERO;
         let key = |delivered: &DeliveredChange| match &delivered.change().kind {
             ChangeKind::Put(key) if is_missing(delivered) => Some(key.clone()),
             _ => None,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::collection::btree_set;
 use proptest::prelude::*;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Content, Expiry, Set};
 use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 
@@ -54,7 +55,7 @@ fn maps(metadata: &ClusterMetadata, keys: &[Key]) -> BTreeMap<GroupId, TtlMap> {
         let mut map = TtlMap::new();
 
         // Each map's time is its group's id, so a row's time shows from which group it came.
-        map.apply(&packer.finish(u64::from(group), 0)).unwrap();
+        map.apply(&packer.finish(GroupTime::from_ms(u64::from(group)), UnixTime::ZERO)).unwrap();
         (group, map)
     };
     (1..=GROUPS).map(map).collect()
@@ -102,7 +103,7 @@ proptest! {
             let queries_all = slots == usize::from(SLOTS) && groups_max >= GROUPS as usize;
             prop_assert!(!queries_all || rows.len() == limit || next.is_none(), "a page is not full");
             for row in &rows {
-                prop_assert_eq!(Some(row.time_ms as GroupId), metadata.group_of(row.key.slot()));
+                prop_assert_eq!(Some(row.time_ms.as_ms() as GroupId), metadata.group_of(row.key.slot()));
             }
             prop_assert!(next.is_none_or(|next| next > position), "the scan makes no progress");
             seen.extend(rows.into_iter().map(|row| row.key));

@@ -2,6 +2,7 @@
 
 use quorate_group::QueryResult;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::time::GroupTime;
 use quorate_state::map::{Revision, ValuePart};
 
 use super::*;
@@ -15,7 +16,7 @@ fn read_within(staleness: Option<u64>) -> Read {
 fn response_with(found: Lookup) -> GroupResponse {
     let reading = QueryResult {
         epochs: Default::default(),
-        time_ms: 9,
+        time_ms: GroupTime::from_ms(9),
         revision: Revision(1),
         last_commit: Revision(0),
         output: QueryOutput::Keys(vec![found]),

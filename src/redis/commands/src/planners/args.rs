@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::{Key, check_user_key};
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 
@@ -145,7 +146,7 @@ pub(super) fn is_collection(entry: &Entry) -> bool {
 /// Plans a read of one key's metadata, without its value. `to_reply` is as for `read_part`.
 pub(super) fn read_metadata(
     key: Key,
-    to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
+    to_reply: impl FnOnce(&Context, Option<Entry>, GroupTime) -> Value + Send + 'static,
 ) -> Plan {
     read_part(key, ValuePart::Metadata, to_reply)
 }
@@ -155,7 +156,7 @@ pub(super) fn read_metadata(
 pub(super) fn read_part(
     key: Key,
     part: ValuePart,
-    to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
+    to_reply: impl FnOnce(&Context, Option<Entry>, GroupTime) -> Value + Send + 'static,
 ) -> Plan {
     let builder = ReadReplyBuilder::new(|context, found| match found.first_mut() {
         Some(found) => to_reply(context, found.entry.take(), found.time_ms),

@@ -1,6 +1,7 @@
 //! `DUMP` and `RESTORE`, using Redis's serialization format so that values can be moved to and from Redis.
 
 use bytes::Bytes;
+use quorate_primitives::time::UnixTime;
 use quorate_state::command::{Command, Condition, Content, Expiry, OnCollection, Rejection, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::rdb::RdbValue;
@@ -108,7 +109,7 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
     let expiry = match ttl {
         0 => Expiry::Never,
-        at_ms if options.is_absolute => Expiry::AtMs(at_ms),
+        at_ms if options.is_absolute => Expiry::AtMs(UnixTime::from_ms(at_ms)),
         ttl_ms => Expiry::AfterMs(ttl_ms),
     };
     let command = set_with_unix_field_expiry_times(Set { key, value, content, expiry, condition })?;
@@ -122,7 +123,7 @@ fn set_with_unix_field_expiry_times(mut set: Set) -> Result<Command, Value> {
     // `Set` takes the fields' expiry times as TTLs, but only the leader's clock can convert Unix times to
     // TTLs. So the times are first shifted until the earliest field has a TTL of 1 ms. A second command,
     // `halign`, then shifts them all so that the earliest field expires at its Unix time.
-    set.content.shift_field_expiry_times(1 - earliest_ms.cast_signed());
+    set.content.shift_field_expiry_times(1 - earliest_ms.as_ms().cast_signed());
     let align =
         OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };
     let watched = (set.condition != Condition::None).then(|| (set.key.clone(), set.condition));

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::UnixTime;
 use quorate_state::command::{Command, Expire, ExpireAt, ExpireCondition, Expiry};
 
 use super::args::{integer, one_of, syntax_error};
@@ -37,7 +38,7 @@ impl ExpiryFormat {
             Self::Px | Self::PxAt => amount,
         };
         match self {
-            Self::Ex | Self::Px => ms.checked_add_unsigned(context.wall_ms),
+            Self::Ex | Self::Px => ms.checked_add_unsigned(context.wall_ms.as_ms()),
             Self::ExAt | Self::PxAt => Some(ms),
         }
     }
@@ -45,10 +46,10 @@ impl ExpiryFormat {
     /// Parses an amount in this format. `command` is used in the error.
     pub(super) fn parse(self, context: &Context, amount: &[u8], command: &str) -> Result<ExpiryTime, Value> {
         let at_ms = self.at_ms(context, integer(amount)?).ok_or_else(|| invalid(command))?;
-        let at_ms = u64::try_from(at_ms).unwrap_or(0);
+        let at_ms = UnixTime::from_ms(u64::try_from(at_ms).unwrap_or(0));
         Ok(match self {
             Self::ExAt | Self::PxAt => ExpiryTime::AtMs(at_ms),
-            Self::Ex | Self::Px => ExpiryTime::AfterMs(at_ms.saturating_sub(context.wall_ms)),
+            Self::Ex | Self::Px => ExpiryTime::AfterMs(at_ms.ms_since(context.wall_ms)),
         })
     }
 
@@ -72,7 +73,7 @@ pub(super) enum ExpiryTime {
     /// After a TTL, which is 0 if the argument was negative.
     AfterMs(u64),
     /// At a Unix time, which may have passed.
-    AtMs(u64),
+    AtMs(UnixTime),
 }
 
 impl ExpiryTime {

@@ -75,9 +75,9 @@ fn plan_expiry_time(
         // `expiry_time` and `time_ms`, the time of the read, are in group time (the replicated clock of the
         // key's group). Reading `ValuePart::UnixTime` also gives the offset from that clock to Unix time.
         let ms = match origin {
-            TimeOrigin::Now => Some(expiry_time.saturating_sub(time_ms)),
+            TimeOrigin::Now => Some(expiry_time.ms_since(time_ms)),
             TimeOrigin::UnixEpoch => {
-                entry.unix_offset_ms().map(|offset_ms| expiry_time.saturating_add_signed(offset_ms))
+                entry.unix_offset_ms().map(|offset_ms| expiry_time.to_unix(offset_ms).as_ms())
             }
         };
         ms.map_or_else(unexpected_reply, |ms| Value::Int(i64::try_from(in_unit(ms)).unwrap_or(i64::MAX)))

@@ -17,6 +17,7 @@ use quorate_commands::plan::{Context, Plan};
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock;
 use rules::{Invocation, Refusal};
 
@@ -37,7 +38,7 @@ const RESERVED_CHANNEL: &str = "NOPERM this channel is reserved for Sentinel eve
 const PROTECTED: &str = "Quorate is running in protected mode, and the user `default` has no password, so it accepts only \
     clients on the same machine. Set a password with requirepass, or start the node with protected-mode no";
 
-pub(crate) fn now(wall_ms: u64) -> Now {
+pub(crate) fn now(wall_ms: UnixTime) -> Now {
     Now::at(wall_ms, clock::boot_ms())
 }
 
@@ -47,7 +48,7 @@ pub(crate) fn now(wall_ms: u64) -> Now {
 pub(crate) fn caller(
     authenticator: &Authenticator,
     session: &mut Session,
-    wall_ms: u64,
+    wall_ms: UnixTime,
 ) -> Result<Caller, Denied> {
     let caller = current(authenticator, session, wall_ms)?;
     authenticator.check_rate(&caller, clock::boot_ns).map(|()| caller)
@@ -58,7 +59,7 @@ pub(crate) fn caller(
 pub(crate) fn current(
     authenticator: &Authenticator,
     session: &mut Session,
-    wall_ms: u64,
+    wall_ms: UnixTime,
 ) -> Result<Caller, Denied> {
     let Some(known) = &session.caller else { return sign_in_anonymously(authenticator, session, wall_ms) };
     let caller = match authenticator.refresh(known) {
@@ -88,7 +89,7 @@ fn end(session: &mut Session) -> Denied {
 fn sign_in_anonymously(
     authenticator: &Authenticator,
     session: &mut Session,
-    wall_ms: u64,
+    wall_ms: UnixTime,
 ) -> Result<Caller, Denied> {
     let caller = authenticator.anonymous(now(wall_ms))?;
     if session.is_protected {
@@ -204,7 +205,7 @@ impl Guard<'_> {
     }
 
     /// Records a refusal, and returns its error reply.
-    pub(crate) fn refuse(self, user: &User, refusal: &Refusal, wall_ms: u64) -> Value {
+    pub(crate) fn refuse(self, user: &User, refusal: &Refusal, wall_ms: UnixTime) -> Value {
         let (reason, object, error) = match refusal {
             Refusal::Command(name) => (
                 "command",

@@ -43,6 +43,7 @@ use quorate_primitives::Few;
 use quorate_primitives::blocking;
 use quorate_primitives::key::Key;
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::time::BootTime;
 use quorate_runtime::clock;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Reply};
@@ -266,7 +267,7 @@ impl Executor<'_> {
                     run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
                 }
                 Next::Alone(alone) if run.steps.is_empty() => {
-                    self.session.client.record_command(row, self.started_ns / 1_000_000);
+                    self.session.client.record_command(row, BootTime::from_ms(self.started_ns / 1_000_000));
                     return at + Box::pin(self.run_alone(alone, row, &frames[at..], out)).await;
                 }
                 Next::Alone(_) | Next::End => break,
@@ -274,7 +275,7 @@ impl Executor<'_> {
         }
 
         let last = run.steps.last().and_then(|(row, _)| *row);
-        self.session.client.record_command(last, self.started_ns / 1_000_000);
+        self.session.client.record_command(last, BootTime::from_ms(self.started_ns / 1_000_000));
         at + self.finish(&mut run, out).await
     }
 

@@ -59,7 +59,9 @@ impl LatencySpikes {
     pub(crate) fn observe(&self, took: Duration) {
         let threshold_ms = self.threshold_ms();
         if threshold_ms > 0 && took >= Duration::from_millis(threshold_ms) {
-            self.history.lock().add(Spike { at_s: wall_ms() / 1000, latency_ms: took.as_millis() as u64 });
+            self.history
+                .lock()
+                .add(Spike { at_s: wall_ms().as_ms() / 1000, latency_ms: took.as_millis() as u64 });
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use info_counters::{CommandStats, RateSample, Totals};
 use parking_lot::Mutex;
 use quorate_commands::protocol::Value;
+use quorate_primitives::time::BootTime;
 use quorate_runtime::clock::boot_ms;
 use quorate_telemetry::metrics::{RequestHistogram, Scrape};
 use quorate_telemetry::per_thread::{PerThread, ShardedCounter};
@@ -147,8 +148,9 @@ impl RespMetrics {
     pub(crate) fn may_warn_of_foreign(&self) -> bool {
         let now_ms = boot_ms();
         let last_ms = self.warned_ms.load(Relaxed);
-        let due = last_ms == 0 || now_ms.saturating_sub(last_ms) >= RESP_WARNING_INTERVAL.as_millis() as u64;
-        due && self.warned_ms.compare_exchange(last_ms, now_ms, Relaxed, Relaxed).is_ok()
+        let due = last_ms == 0
+            || now_ms.ms_since(BootTime::from_ms(last_ms)) >= RESP_WARNING_INTERVAL.as_millis() as u64;
+        due && self.warned_ms.compare_exchange(last_ms, now_ms.as_ms(), Relaxed, Relaxed).is_ok()
     }
 
     /// Renders all metrics in Prometheus text format. Commands that were never called are omitted.

@@ -146,7 +146,7 @@ impl Overlay {
         consistency: Consistency,
         keys_max: usize,
     ) -> Box<Self> {
-        let scratch = optimistic.begin_attempt(clock::wall_ms());
+        let scratch = optimistic.begin_attempt(clock::wall_ms().as_group_time());
         let deadline = optimistic.deadline.at();
 
         Box::new(Self {
@@ -182,7 +182,7 @@ impl Overlay {
     /// Prepares for the next script or command. Those of several clients may share one overlay.
     pub(super) fn begin(&mut self, actor: &Actor, context: Context, is_read_only: bool) {
         self.actor = actor.clone();
-        self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
+        self.context = Context { wall_ms: self.scratch.time_ms().as_unix_time(), ..context };
         self.is_read_only = is_read_only;
     }
 
@@ -385,8 +385,8 @@ impl Overlay {
         if let Some(skew_ms) = replica.clock_skew_ms()
             && skew_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX
         {
-            self.context.wall_ms = clock::wall_ms().saturating_add_signed(-skew_ms);
-            self.scratch.set_time(self.context.wall_ms);
+            self.context.wall_ms = clock::wall_ms().shifted(-skew_ms);
+            self.scratch.set_time(self.context.wall_ms.as_group_time());
         }
     }
 
@@ -406,7 +406,7 @@ impl Overlay {
             .entry
             .as_ref()
             .and_then(|entry| entry.expiry_time)
-            .map_or(now_ms, |expiry_time| expiry_time.saturating_sub(1));
+            .map_or(now_ms, |expiry_time| expiry_time.minus_ms(1));
         let omitted_version =
             found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
         self.has_large_collections |= omitted_version.is_some();

@@ -225,7 +225,7 @@ fn generate_password(bits: i64) -> Result<Value, Value> {
 
 fn log(call: &Call<'_>, count: i64) -> Value {
     let to_value = |entry: AclLogEntry| {
-        let age_ms = call.context.wall_ms.saturating_sub(entry.updated_ms);
+        let age_ms = call.context.wall_ms.ms_since(entry.updated_ms);
         map(vec![
             ("count", Value::count(entry.count)),
             ("reason", Value::text(entry.denial.reason)),
@@ -235,8 +235,8 @@ fn log(call: &Call<'_>, count: i64) -> Value {
             ("age-seconds", Value::Double(age_ms as f64 / 1000.0)),
             ("client-info", Value::Bulk(entry.client.into())),
             ("entry-id", Value::count(entry.id)),
-            ("timestamp-created", Value::count(entry.created_ms)),
-            ("timestamp-last-updated", Value::count(entry.updated_ms)),
+            ("timestamp-created", Value::count(entry.created_ms.as_ms())),
+            ("timestamp-last-updated", Value::count(entry.updated_ms.as_ms())),
         ])
     };
     let entries = call.node.authenticator().log().latest(usize::try_from(count).unwrap_or(0));

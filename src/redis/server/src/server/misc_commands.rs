@@ -5,13 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::protocol::Value;
+use quorate_primitives::time::UnixTime;
 
 use super::{Call, unknown_subcommand};
 use crate::limits::RESP_DEBUG_SLEEP_MAX;
 
-pub(crate) fn time(now_ms: u64) -> Value {
+pub(crate) fn time(now_ms: UnixTime) -> Value {
     let bulk = |number: u64| Value::Bulk(Bytes::from(number.to_string()));
-    Value::Array(vec![bulk(now_ms / 1000), bulk(now_ms % 1000 * 1000)])
+    Value::Array(vec![bulk(now_ms.as_ms() / 1000), bulk(now_ms.as_ms() % 1000 * 1000)])
 }
 
 /// `DEBUG SLEEP seconds`, if the setting `resp-debug` allows it. It delays only this connection.

@@ -58,7 +58,7 @@ fn to_value(SlowRequest { entry, key }: SlowRequest, reader: &RespClient) -> Val
     }
     Value::Array(vec![
         Value::count(entry.id),
-        Value::count(entry.at_ms / 1000),
+        Value::count(entry.at_ms.as_ms() / 1000),
         Value::count((entry.took_ms * 1000.0).round() as u64),
         Value::Array(arguments),
         // Client libraries parse this as a host and a port.

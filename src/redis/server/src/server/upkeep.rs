@@ -41,7 +41,7 @@ pub(super) fn bgsave(call: &Call<'_>) -> Value {
 }
 
 pub(super) fn lastsave(call: &Call<'_>) -> Value {
-    Value::count(call.node.storage().save_status().saved_ms / 1000)
+    Value::count(call.node.storage().save_status().saved_ms.as_ms() / 1000)
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, only a failure has a reply. Otherwise the

@@ -464,6 +464,7 @@ mod tests {
     use futures_util::FutureExt;
     use quorate_node::{Consistency, ReadOk};
     use quorate_primitives::key::Key;
+    use quorate_primitives::time::{GroupTime, UnixTime};
     use quorate_state::command::{
         BatchBuilder, Command, Condition, Content, Expiry, Finish, Prepare, Set, Txn, TxnId,
     };
@@ -478,7 +479,10 @@ mod tests {
     }
 
     fn changed(what: ChangeKind, version: u64) -> (ChangeRecord, LogPosition) {
-        (ChangeRecord { kind: what, version, revision: Revision(version), time_ms: 0 }, (1, version))
+        (
+            ChangeRecord { kind: what, version, revision: Revision(version), time_ms: GroupTime::ZERO },
+            (1, version),
+        )
     }
 
     /// A tracker with one client and its mailbox.
@@ -557,13 +561,13 @@ mod tests {
         let mut apply_and_read = |command| {
             let mut batch = BatchBuilder::new();
             batch.push(&command);
-            map.apply(&batch.finish(1, 1)).unwrap();
+            map.apply(&batch.finish(GroupTime::from_ms(1), UnixTime::from_ms(1))).unwrap();
             AsOf::read(&ReadOk {
                 group: 1,
                 entry: None,
                 revision: map.revision(),
                 last_cross_group_commit: map.txns().last_commit(),
-                time_ms: 1,
+                time_ms: GroupTime::from_ms(1),
                 consistency: Consistency::Linearizable,
                 staleness_ms: None,
             })

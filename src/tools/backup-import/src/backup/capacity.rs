@@ -11,6 +11,7 @@ use quorate_cluster::backup_repository::BackupHead;
 use quorate_node::memory_shares::keys_bytes_max;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::time::UnixTime;
 use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 
@@ -29,19 +30,20 @@ struct Amount {
 #[derive(Debug)]
 pub(super) struct Demand {
     /// Keys that expire at or before this Unix time are not restored.
-    expired_ms: u64,
+    expired_ms: UnixTime,
     slots: BTreeMap<NamespaceId, BTreeMap<Slot, Amount>>,
     largest_string_bytes: usize,
 }
 
 impl Demand {
-    pub(super) fn new(expired_ms: u64) -> Self {
+    pub(super) fn new(expired_ms: UnixTime) -> Self {
         Self { expired_ms, slots: BTreeMap::new(), largest_string_bytes: 0 }
     }
 
     pub(super) fn add(&mut self, CopiedKey { key, entry, .. }: &CopiedKey) {
-        let Some(entry) =
-            entry.as_ref().filter(|entry| entry.expiry_time.is_none_or(|at_ms| at_ms > self.expired_ms))
+        let Some(entry) = entry
+            .as_ref()
+            .filter(|entry| entry.expiry_time.is_none_or(|at_ms| at_ms.as_unix_time() > self.expired_ms))
         else {
             return;
         };

@@ -30,6 +30,7 @@ use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_config::units;
 use quorate_node::BackupSchedule;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
@@ -224,7 +225,7 @@ async fn schedule_backups(
         if is_ahead {
             return "dated in the future".to_owned();
         }
-        format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
+        format!("{} ago", units::format_duration(wall_ms().ms_since(last_ms) / 1000 * 1000))
     });
     let text = format!(
         "Backups go to {location} every {every} (full: every {full}) and are kept for {keep}. Last backup: {last}"
@@ -238,7 +239,7 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
         let (all, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
         warn_about_damaged(&damaged);
-        storage.base_for_increment(all, &cluster.cluster_id, 0).await.unwrap_or_else(|error| {
+        storage.base_for_increment(all, &cluster.cluster_id, GroupTime::ZERO).await.unwrap_or_else(|error| {
             warn(&format!("the last full backup cannot be used: {error}"));
             None
         })
@@ -500,7 +501,7 @@ async fn write_keys(
     names: &BTreeMap<NamespaceId, String>,
     options: &RestoreArgs,
 ) -> Result<(), Failure> {
-    let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
+    let later_ms = if options.keep_ttl { wall_ms().ms_since(head.taken_ms) } else { 0 };
     let passes: &[Option<bool>] = if options.hot_first { &[Some(true), Some(false)] } else { &[None] };
     for is_hot in passes {
         each_key(storage, name, names, *is_hot, &Counter::default(), async |namespace, mut copied| {
@@ -509,7 +510,7 @@ async fn write_keys(
                 return Ok(());
             }
             if let Some(expiry_time) = copied.entry.as_mut().and_then(|entry| entry.expiry_time.as_mut()) {
-                *expiry_time += later_ms;
+                *expiry_time = expiry_time.plus_ms(later_ms);
             }
             if let Some(entry) = &mut copied.entry {
                 entry.content.shift_field_expiry_times(later_ms.cast_signed());

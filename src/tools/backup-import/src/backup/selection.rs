@@ -7,6 +7,7 @@ use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::notice;
 use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup, check_order, has_doubtful_time};
 use quorate_config::units;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use time::{Date, Month};
 
@@ -17,7 +18,7 @@ pub struct BackupSelection {
     /// Use the last backup that was taken at or before this time: in UTC, such as 2026-12-23T09:50:00Z, or
     /// ago, such as 2h
     #[arg(long = "at", value_name = "TIME", value_parser = parse_time, conflicts_with = "name")]
-    at_ms: Option<u64>,
+    at_ms: Option<UnixTime>,
 }
 
 impl BackupSelection {
@@ -34,12 +35,13 @@ impl BackupSelection {
         damaged: &[DamagedBackup],
     ) -> Result<(), Failure> {
         let intact = self.last_match(all).filter(|&index| !has_doubtful_time(all, index, wall_ms()));
-        let intact_ms = intact.map_or(0, |index| all[index].head.taken_ms);
+        let intact_ms = intact.map_or(UnixTime::ZERO, |index| all[index].head.taken_ms);
         let could_be_selected = |file: &&DamagedBackup| match &self.name {
             Some(name) => *name == file.name,
             // A name has only whole seconds, so the backup may be from any millisecond of that second.
             None => time_in_name(&file.name).is_some_and(|last_ms| {
-                last_ms >= intact_ms && self.at_ms.is_none_or(|at_ms| last_ms / 1000 <= at_ms / 1000)
+                last_ms >= intact_ms
+                    && self.at_ms.is_none_or(|at_ms| last_ms.as_ms() / 1000 <= at_ms.as_ms() / 1000)
             }),
         };
         let Some(DamagedBackup { name, reason }) = damaged.iter().rfind(could_be_selected) else {
@@ -123,14 +125,15 @@ pub(super) fn cluster_ids(all: &[StoredBackup]) -> BTreeSet<&str> {
 }
 
 /// Returns the time at the start of a backup's name, as [`parse_utc`] does. Unrelated files have none.
-fn time_in_name(name: &str) -> Option<u64> {
-    parse_utc(name.split_inclusive('Z').next()?)
+fn time_in_name(name: &str) -> Option<UnixTime> {
+    parse_utc(name.split_inclusive('Z').next()?).map(UnixTime::from_ms)
 }
 
 /// Parses `--at`, and returns a Unix time in ms.
-fn parse_time(text: &str) -> anyhow::Result<u64> {
-    let ago = || units::duration_ms(text).ok().map(|ago_ms| wall_ms().saturating_sub(ago_ms));
+fn parse_time(text: &str) -> anyhow::Result<UnixTime> {
+    let ago = || units::duration_ms(text).ok().map(|ago_ms| wall_ms().minus_ms(ago_ms));
     parse_utc(text)
+        .map(UnixTime::from_ms)
         .or_else(ago)
         .context("expected a time in UTC, such as 2026-12-23T09:50:00Z, or a duration, such as 2h")
 }
@@ -175,7 +178,8 @@ mod tests {
             (3, "third", None, None, None),
             (3, "new", Some("20"), None, Some("20")),
         ] {
-            let selection = BackupSelection { name: name.map(str::to_owned), at_ms };
+            let selection =
+                BackupSelection { name: name.map(str::to_owned), at_ms: at_ms.map(UnixTime::from_ms) };
             let required_id = selection.is_ambiguous(&all[..count]).then_some(target_id);
             let selected = selection.select(&all[..count], required_id).ok();
             assert_eq!(selected.as_deref(), expected, "{count} backups, into {target_id}, at {at_ms:?}");
@@ -188,18 +192,19 @@ mod tests {
         for (at_ms, expected) in
             [(None, Some("30")), (Some(29), Some("20")), (Some(20), Some("20")), (Some(9), None)]
         {
-            let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
+            let selected =
+                BackupSelection { name: None, at_ms: at_ms.map(UnixTime::from_ms) }.select(&all, None).ok();
             assert_eq!(selected.as_deref(), expected);
         }
     }
 
     #[test]
     fn at_is_refused_only_next_to_a_backup_with_a_doubtful_time() {
-        let future_ms = wall_ms() + 3_600_000;
+        let future_ms = wall_ms().plus_ms(3_600_000);
 
         // The times are in the order of the backups. In each list, a wrong clock has put one of them out of
         // order.
-        let ahead = [10_000, 20_000, future_ms, 40_000, 50_000];
+        let ahead = [10_000, 20_000, future_ms.as_ms(), 40_000, 50_000];
         let behind = [10_000, 20_000, 30_000, 40_000, 35_000];
         for (times, at_ms, expected) in [
             (ahead, None, Some("50000")),
@@ -211,7 +216,8 @@ mod tests {
             (behind, Some(45_000), None),
         ] {
             let all = times.map(|taken_ms| backup("", taken_ms));
-            let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
+            let selected =
+                BackupSelection { name: None, at_ms: at_ms.map(UnixTime::from_ms) }.select(&all, None).ok();
             assert_eq!(selected.as_deref(), expected, "{times:?} at {at_ms:?}");
         }
     }
@@ -232,7 +238,7 @@ mod tests {
             ("notes.quorate".to_owned(), None, None, false),
         ] {
             let damaged = [DamagedBackup { name: file, reason: String::new() }];
-            let selection = BackupSelection { name, at_ms };
+            let selection = BackupSelection { name, at_ms: at_ms.map(UnixTime::from_ms) };
             let result = selection.reject_damaged(&all, &damaged);
             assert_eq!(result.is_err(), is_rejected, "{selection:?}, {damaged:?}");
         }
@@ -242,9 +248,9 @@ mod tests {
     fn time_is_utc_or_a_duration() {
         for text in ["2001-09-09T01:46:40Z", "2001-09-09T01-46-40Z"] {
             // A time stands for the last millisecond of its second.
-            assert_eq!(parse_time(text).unwrap(), 1_000_000_000_999);
+            assert_eq!(parse_time(text).unwrap(), UnixTime::from_ms(1_000_000_000_999));
         }
-        assert!(parse_time("2h").unwrap() < wall_ms() - 3_600_000);
+        assert!(parse_time("2h").unwrap() < wall_ms().minus_ms(3_600_000));
         for text in ["2001-09-09T01:46:40", "2001-02-30T01:46:40Z", "2001-09-09T01:46Z", "2001", ""] {
             assert!(parse_time(text).is_err(), "{text}");
         }

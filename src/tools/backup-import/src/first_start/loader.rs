@@ -22,6 +22,7 @@ use quorate_config::Config;
 use quorate_node::{JsonCommands, RedisCommands as _};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::{Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::time::UnixTime;
 use quorate_redis_server::Resp;
 use quorate_runtime::random;
 use quorate_state::backup::ImportChunk;
@@ -157,7 +158,7 @@ impl<'a> Loader<'a> {
         let namespace =
             self.check_key(&dumped).map_err(|reason| failed(describe(&dumped.key, &reason.to_string())))?;
         if self.has_commands {
-            dumped.expiry_time_ms = dumped.expiry_time_ms.map(shift);
+            dumped.expiry_time_ms = dumped.expiry_time_ms.map(|time| UnixTime::from_ms(shift(time.as_ms())));
             self.has_field_expiry_times |= shift_fields(&mut dumped.value);
         }
         let Some(mut copied) = rdb::convert_key(dumped).map_err(failed)? else { return Ok(()) };

@@ -12,6 +12,7 @@ use quorate_cli_io::text_format::format_bytes;
 use quorate_config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_primitives::NodeId;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::UnixTime;
 
 use super::Finding;
 use crate::capacity::node_memory;
@@ -372,8 +373,8 @@ fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {
     if has_verified && !view.incomplete.is_empty() {
         check.problem(incomplete.clone(), "run it again once all replicas are up and caught up");
     }
-    let now_ms = cluster.nodes.iter().find_map(|node| node.clock_ms).unwrap_or(0);
-    check.or_passed(match view.checked_ms.map(|at_ms| now_ms.saturating_sub(at_ms) / 1000) {
+    let now_ms = cluster.nodes.iter().find_map(|node| node.clock_ms).unwrap_or(UnixTime::ZERO);
+    check.or_passed(match view.checked_ms.map(|at_ms| now_ms.ms_since(at_ms) / 1000) {
         None => "the replicas have not been compared yet; `quorate doctor --verify` does so".to_owned(),
         Some(ago_s) if view.incomplete.is_empty() => format!("all replicas were equal {ago_s} s ago"),
         Some(ago_s) => format!("no difference was found {ago_s} s ago, but {incomplete}"),
@@ -495,11 +496,11 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
     let mut check = Check::new("clocks");
     let clocks = nodes.iter().filter(is_reachable).filter_map(|node| Some((node.clock_ms?, node.id)));
-    let clocks: Vec<(u64, u64)> = clocks.collect();
+    let clocks: Vec<(UnixTime, u64)> = clocks.collect();
     let (Some(first), Some(last)) = (clocks.iter().min(), clocks.iter().max()) else {
         return check.or_passed("no node reports its clock");
     };
-    let apart = last.0 - first.0;
+    let apart = last.0.ms_since(first.0);
     if apart > CLOCKS_APART_MAX_MS {
         let detail = format!("the clock of node {} is {apart} ms ahead of node {}'s", last.1, first.1);
         check.problem(detail, "synchronize the clocks with NTP, and verify with `chronyc tracking`");
@@ -522,7 +523,7 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
     let days_left = |node: &NodeView| {
         let at_ms = node.certificate_expires_ms?;
         let now_ms = node.clock_ms?;
-        Some((node.id, (at_ms as i64).saturating_sub(now_ms as i64) / DAY_MS))
+        Some((node.id, at_ms.ms_ahead_of(now_ms) / DAY_MS))
     };
     let all: Vec<(u64, i64)> = nodes.iter().filter(is_reachable).filter_map(days_left).collect();
     for (node, days) in all.iter().filter(|(_, days)| *days < CERTIFICATE_DAYS_MIN) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_cli_io::error::Failure;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::Content;
 use quorate_state::map::Entry;
 use quorate_state::rdb::{RdbFormat, RdbKey, RdbValue, RdbWriter};
@@ -39,7 +40,7 @@ pub(super) struct RdbExport {
     selection: DatabaseSelection,
     names: BTreeMap<NamespaceId, String>,
     /// When the backup was taken, in Unix ms. Hash fields that had expired by then are left out.
-    taken_ms: u64,
+    taken_ms: UnixTime,
     /// The namespaces in which the backup had keys, whether they are selected or not.
     seen: BTreeSet<NamespaceId>,
     /// Whether a key has failed because the format has no field TTLs.
@@ -93,7 +94,7 @@ impl RdbExport {
             database,
             key: Bytes::copy_from_slice(key.user_key()),
             value,
-            expiry_time_ms: entry.expiry_time,
+            expiry_time_ms: entry.expiry_time.map(GroupTime::as_unix_time),
         };
         self.writer.put_key(out, &key).map_err(|error| {
             self.needs_field_ttls = true;

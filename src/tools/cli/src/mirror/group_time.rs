@@ -10,6 +10,7 @@ use hyper::Method;
 use quorate_cli_io::output::warn;
 use quorate_client::{ApiRequest, Client, ClientError, encode};
 use quorate_config::units::format_duration;
+use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock::wall_ms;
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -20,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 struct MirroredCluster {
-    group_times_ms: Vec<u64>,
+    group_times_ms: Vec<GroupTime>,
 }
 
 /// Checks a cluster until the process ends, and warns each time that its offset rises above the limit. `role`
@@ -48,7 +49,7 @@ async fn largest_offset_ms(client: &Client) -> Result<i64, ClientError> {
     let cluster: MirroredCluster = client.call(&ApiRequest::new(Method::GET, path)).await?.parse()?;
 
     let now_ms = wall_ms();
-    let offsets = cluster.group_times_ms.iter().map(|time_ms| time_ms.wrapping_sub(now_ms).cast_signed());
+    let offsets = cluster.group_times_ms.iter().map(|time_ms| now_ms.offset_from(*time_ms).wrapping_neg());
     Ok(offsets.max_by_key(|offset_ms| offset_ms.unsigned_abs()).unwrap_or(0))
 }
 

@@ -253,7 +253,7 @@ fn record(event: &str, data: &str) -> Result<Record, Failure> {
         key: Some(key.into()),
         value: (event == "put").then(|| data.as_bytes().to_vec()),
         headers: headers.map(|(name, value)| (name.to_owned(), value.into_bytes())).into(),
-        timestamp: DateTime::from_timestamp_millis(clock::wall_ms() as i64).unwrap_or_default(),
+        timestamp: DateTime::from_timestamp_millis(clock::wall_ms().as_ms() as i64).unwrap_or_default(),
     })
 }
 

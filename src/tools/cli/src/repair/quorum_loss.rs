@@ -13,6 +13,7 @@ use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::SlotSpan;
 use serde_json::json;
@@ -67,7 +68,7 @@ fn read_report(file: &Path) -> anyhow::Result<SurvivorReport> {
     Ok(serde_json::from_slice(&fs::read(file)?)?)
 }
 
-fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
+fn render(plan: &RecoveryPlan, now_ms: UnixTime) -> String {
     let mut lines = Vec::new();
     if !plan.intact_groups.is_empty() {
         lines.push(format!("The survivors have a quorum in {}.", named("group", &plan.intact_groups)));
@@ -76,7 +77,7 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
     for (group, GroupPlan { source, last_index, written_ms, rolled_back_slots, deleted, .. }) in
         &plan.recovered_groups
     {
-        let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.saturating_sub(at_ms) / 1000));
+        let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.ms_since(at_ms) / 1000));
 
         // Group 0 is the meta group, which stores the cluster's metadata and no user keys.
         let contents = if *group == 0 { "changes to users, namespaces and settings" } else { "writes" };

@@ -103,7 +103,7 @@ pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
 }
 
 fn for_days(days: u32) -> Validity {
-    let now_s = wall_ms() / 1000;
+    let now_s = wall_ms().as_ms() / 1000;
     let not_after_s = now_s + u64::from(days) * 86_400;
     Validity { not_before_s: now_s.saturating_sub(BACKDATED_S), not_after_s }
 }

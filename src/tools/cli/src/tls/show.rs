@@ -17,7 +17,7 @@ pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
             .map_err(|error| Failure::error("Invalid certificate", format!("{file_name}: {error}")))?;
         all.extend(found.into_iter().map(|certificate| (file_name.clone(), certificate)));
     }
-    let now_s = (wall_ms() / 1000) as i64;
+    let now_s = (wall_ms().as_ms() / 1000) as i64;
     Ok(match format {
         Format::Json => {
             json!({ "certificates": all.iter().map(|(f, c)| as_json(f, c)).collect::<Vec<_>>() }).to_string()

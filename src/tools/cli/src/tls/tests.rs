@@ -20,7 +20,7 @@ fn certificate(dir: &Path, name: &str) -> Certificate {
 
 /// Returns the whole days until the expiry, allowing for a minute since the certificate was issued.
 fn days_left(certificate: &Certificate) -> i64 {
-    (certificate.not_after_s - (wall_ms() / 1000) as i64 + 60) / 86_400
+    (certificate.not_after_s - (wall_ms().as_ms() / 1000) as i64 + 60) / 86_400
 }
 
 #[test]

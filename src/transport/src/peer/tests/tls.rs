@@ -57,7 +57,7 @@ impl TestCa {
 
 /// Returns a validity period from two days ago until `hours` from now.
 fn for_hours(hours: i64) -> Validity {
-    let now_s = wall_ms() / 1000;
+    let now_s = wall_ms().as_ms() / 1000;
     Validity { not_before_s: now_s - 2 * 86_400, not_after_s: now_s.saturating_add_signed(hours * 3600) }
 }
 

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
+use quorate_primitives::time::UnixTime;
 use quorate_state::collection::{CollectionKind, CollectionReply};
 use quorate_state::command::Content;
 use quorate_state::map::ValuePart;
@@ -221,7 +222,7 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
         // group). Adding the offset gives a Unix time if the second read was made, and otherwise the time
         // that is left.
         let unix_offset_ms = others.first().and_then(|found| found.entry.as_ref()?.unix_offset_ms());
-        let offset_ms = unix_offset_ms.unwrap_or(-found.time_ms.cast_signed());
+        let offset_ms = unix_offset_ms.unwrap_or(-found.time_ms.as_ms().cast_signed());
         let reply = match found.entry.take() {
             Some(entry) => entry.call_reply(&call).ok(),
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
@@ -274,10 +275,10 @@ fn parse_expiry(
         return Err(Value::err("invalid expire time, must be >= 0"));
     }
     let (at_ms, argument) = match format.parse(context, amount, command)? {
-        ExpiryTime::AfterMs(ttl_ms) => (context.wall_ms.saturating_add(ttl_ms), ttl_ms.to_string()),
+        ExpiryTime::AfterMs(ttl_ms) => (context.wall_ms.plus_ms(ttl_ms), ttl_ms.to_string()),
         ExpiryTime::AtMs(at_ms) => (at_ms, format!("@{at_ms}")),
     };
-    if at_ms > EXPIRY_MS_MAX {
+    if at_ms > UnixTime::from_ms(EXPIRY_MS_MAX) {
         return Err(Value::err(format_args!("invalid expire time in '{command}' command")));
     }
     Ok(argument.into())

@@ -82,7 +82,7 @@ pub(super) fn plan_stored(
     if let Some(implicit) = command.implicit_argument {
         let number = match implicit {
             ImplicitArgument::Seed => context.seed,
-            ImplicitArgument::WallClock => context.wall_ms,
+            ImplicitArgument::WallClock => context.wall_ms.as_ms(),
         };
         arguments.push(Bytes::copy_from_slice(&number.to_le_bytes()));
     }

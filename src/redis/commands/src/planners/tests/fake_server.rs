@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_primitives::Few;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
@@ -27,7 +28,7 @@ impl Server {
     /// Advances both clocks.
     pub(super) fn advance_ms(&mut self, ms: u64) {
         self.time_ms += ms;
-        self.context.wall_ms += ms;
+        self.context.wall_ms = self.context.wall_ms.plus_ms(ms);
     }
 
     /// Returns a key's version, or `None` if it is missing.
@@ -122,7 +123,7 @@ impl Server {
         if let Some(command) = command {
             packer.push(command);
         }
-        self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms)).unwrap()
+        self.map.apply(&packer.finish(GroupTime::from_ms(self.time_ms), self.context.wall_ms)).unwrap()
     }
 }
 

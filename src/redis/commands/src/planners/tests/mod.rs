@@ -10,6 +10,8 @@ mod fake_server;
 mod plans;
 mod transcripts;
 
+use quorate_primitives::time::UnixTime;
+
 use crate::plan::Context;
 
 /// The tests' wall clock. It is far from group time, so that confusing the two fails a test.
@@ -17,5 +19,11 @@ const WALL_MS: u64 = 1_800_000_000_000;
 /// Group time when a test begins.
 const TIME_MS: u64 = 5_000_000;
 
-const CONTEXT: Context =
-    Context { namespace: 0, databases: 16, value_bytes_max: 1 << 20, wall_ms: WALL_MS, seed: 7, caller: 0 };
+const CONTEXT: Context = Context {
+    namespace: 0,
+    databases: 16,
+    value_bytes_max: 1 << 20,
+    wall_ms: UnixTime::from_ms(WALL_MS),
+    seed: 7,
+    caller: 0,
+};

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, Growth, Rejection, Reply};
 use quorate_state::map::{IndexRange, ValuePart};
@@ -176,7 +177,7 @@ fn applied_write_with_oversized_read_returns_unknown() {
     let Plan::Write { builder, .. } = plan("GETDEL k") else { panic!("it writes") };
     let deleted = Reply::Deleted { deleted: true, version: 7 };
     let reply = Reply::Many(vec![Reply::Rejected(Rejection::TooLarge), deleted]);
-    let value = builder.build(&CONTEXT, [Applied { reply, time_ms: 1 }].into());
+    let value = builder.build(&CONTEXT, [Applied { reply, time_ms: GroupTime::from_ms(1) }].into());
     assert!(matches!(value, Value::Error(text) if text.starts_with("UNKNOWN ")));
 }
 

@@ -53,7 +53,7 @@ impl Overlay {
         self.check_time().map_err(Value::err)?;
         let reply = if self.scratch.has(key) {
             let Some(entry) = self.scratch.entry(key, &ValuePart::Metadata) else { return Ok(Value::Null) };
-            let unchanged_ms = self.scratch.time_ms().saturating_sub(entry.modified_ms);
+            let unchanged_ms = self.scratch.time_ms().ms_since(entry.modified_ms);
             self.runtime.block_on(keyspace::key_statistic(&self.node, key, statistic, unchanged_ms))
         } else {
             self.runtime.block_on(keyspace::stored_key_statistic(&self.node, key, statistic, self.deadline))

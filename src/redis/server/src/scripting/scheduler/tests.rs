@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_cluster::testing::TestCluster;
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
+use quorate_primitives::time::UnixTime;
 use quorate_runtime::task_supervision;
 
 use super::*;
@@ -22,8 +23,14 @@ fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
 }
 
 fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
-    let context =
-        Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0, caller: 0 };
+    let context = Context {
+        namespace: 0,
+        databases: 1,
+        value_bytes_max: 1024,
+        wall_ms: UnixTime::ZERO,
+        seed: 0,
+        caller: 0,
+    };
     Arc::new(ScriptJob {
         actor: Actor {
             caller: Ok(quorate_auth::Caller::unchecked(quorate_auth::User::open_default())),

@@ -16,6 +16,7 @@ use quorate_commands::protocol::Value;
 use quorate_node::PeerState;
 use quorate_primitives::NodeId;
 use quorate_primitives::slot::SLOTS;
+use quorate_primitives::time::UnixTime;
 
 /// The current topology, as reported to Redis Cluster clients.
 pub(super) struct ClusterReport<'a> {
@@ -161,10 +162,12 @@ impl ClusterReport<'_> {
 
         // `contact_ms` is the Unix time of the last message from the node, or 0 if there has been none.
         let (fails, contact_ms, link) = match self.topology.health.get(&node) {
-            None => ("", 0, "connected"),
+            None => ("", UnixTime::ZERO, "connected"),
             Some(&PeerHealth { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
             Some(&PeerHealth { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
-            Some(&PeerHealth { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
+            Some(&PeerHealth { state: PeerState::Suspect, contact_ms: UnixTime::ZERO }) => {
+                ("", UnixTime::ZERO, "disconnected")
+            }
             Some(&PeerHealth { state: PeerState::Suspect, contact_ms }) => {
                 (",fail?", contact_ms, "disconnected")
             }

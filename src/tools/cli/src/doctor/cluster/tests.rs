@@ -2,6 +2,7 @@
 
 use quorate_api::health::HealthView;
 use quorate_api::types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec, ReplicaView};
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::*;
 
@@ -18,7 +19,7 @@ fn node(id: u64) -> NodeView {
         evicts: false,
         disk_bytes: Some(5 << 30),
         disk_free_bytes: Some(5 << 30),
-        clock_ms: Some(1_000_000 + id),
+        clock_ms: Some(UnixTime::from_ms(1_000_000 + id)),
         ..NodeView::from_spec(spec, NodeState::Active)
     }
 }
@@ -54,7 +55,7 @@ fn group(id: u32) -> GroupView {
         snapshot: None,
         log_bytes: Some(0),
         replicas: (1..=3).map(replica).collect(),
-        time_ms: Some(0),
+        time_ms: Some(GroupTime::ZERO),
         keys: Some(0),
         bytes: Some(0),
         digest: None,
@@ -189,7 +190,7 @@ fn each_problem_is_detected() {
 
     // The clocks may differ by 1000 ms.
     assert_only(
-        &problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)),
+        &problems_after(|c, _| c.nodes[2].clock_ms = Some(UnixTime::from_ms(1_001_002))),
         "clocks",
         "1001 ms ahead of node 1",
     );
@@ -201,7 +202,7 @@ fn expiring_certificate_is_reported() {
     let with = |ms: u64| {
         problems_after(|c, _| {
             for n in &mut c.nodes {
-                n.certificate_expires_ms = Some(n.clock_ms.unwrap() + ms);
+                n.certificate_expires_ms = Some(n.clock_ms.unwrap().plus_ms(ms));
             }
         })
     };
@@ -211,7 +212,7 @@ fn expiring_certificate_is_reported() {
     let found = with(14 * days - 1);
     assert_eq!(found.len(), 3);
     assert_eq!(found[1], ("tls", "the certificate of node 2 expires in 13 days".to_owned()));
-    let past = problems_after(|c, _| c.nodes[0].certificate_expires_ms = Some(5));
+    let past = problems_after(|c, _| c.nodes[0].certificate_expires_ms = Some(UnixTime::from_ms(5)));
     assert_only(&past, "tls", "the certificate of node 1 has expired");
 }
 

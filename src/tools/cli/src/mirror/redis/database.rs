@@ -14,6 +14,7 @@ use quorate_cli_io::output::warn;
 use quorate_client::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts};
 use quorate_node::{MirroredState, PartAssembler, decode_states};
 use quorate_primitives::limits::KEY_BYTES_MAX;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::map::Entry;
 
 use super::server::{Pipeline, RedisError, RedisServer};
@@ -26,7 +27,7 @@ const SCAN_START: &str = "0";
 /// The entry of each key and the group time at which it was read, or `None` if the key does not exist.
 /// Group time is the replicated clock of the key's group, in ms. Expiry times refer to it, so they are
 /// converted to the wall clock for Redis.
-type Entries = BTreeMap<Bytes, Option<(Entry, u64)>>;
+type Entries = BTreeMap<Bytes, Option<(Entry, GroupTime)>>;
 
 /// A database that a mirror keeps equal to a namespace.
 pub(super) struct RedisDatabase {
@@ -72,8 +73,7 @@ impl RedisDatabase {
             };
             let mut entry = entry.decompressed().map_err(malformed)?;
             let offset_ms = clock_offset_ms(time_ms, read_ms);
-            entry.expiry_time =
-                entry.expiry_time.map(|expiry_time| expiry_time.saturating_add_signed(offset_ms));
+            entry.expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.shifted(offset_ms));
             entry.content.shift_field_expiry_times(offset_ms);
             if !has_field_ttls && entry.content.field_expiry_time().is_some() {
                 self.warn_about_field_ttls(&key);
@@ -147,9 +147,9 @@ impl MirrorDestination for RedisDatabase {
 ///
 /// The result is the smallest offset that is consistent with that interval. If the clocks agree, it is 0
 /// and expiry times stay exact, however long the read took.
-fn clock_offset_ms(time_ms: u64, read_ms: &RangeInclusive<u64>) -> i64 {
-    let wall_ms = time_ms.max(*read_ms.start()).min(*read_ms.end());
-    wall_ms.cast_signed() - time_ms.cast_signed()
+fn clock_offset_ms(time_ms: GroupTime, read_ms: &RangeInclusive<u64>) -> i64 {
+    let wall_ms = UnixTime::from_ms(time_ms.as_ms().max(*read_ms.start()).min(*read_ms.end()));
+    wall_ms.offset_from(time_ms)
 }
 
 fn malformed(error: impl Display) -> RedisError {
@@ -164,7 +164,8 @@ mod tests {
     fn expiry_times_are_shifted_only_if_the_clocks_differ() {
         // The group's time was read while the wall clock went from 1000 to 1050, so any time in that range
         // agrees with it.
-        let offsets = [900, 1000, 1020, 1050, 1200].map(|time_ms| clock_offset_ms(time_ms, &(1000..=1050)));
+        let offsets = [900, 1000, 1020, 1050, 1200]
+            .map(|time_ms| clock_offset_ms(GroupTime::from_ms(time_ms), &(1000..=1050)));
         assert_eq!(offsets, [100, 0, 0, 0, -150]);
     }
 }

@@ -12,6 +12,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
+use quorate_primitives::time::UnixTime;
 use tokio::time::timeout;
 
 use super::*;
@@ -68,8 +69,14 @@ fn job(text: &str, number: usize) -> ScriptJob {
     let script = Arc::new(Script::parse(text.as_bytes()).unwrap());
     let keys = vec![Bytes::copy_from_slice(key(number).user_key())];
     let call = ScriptCall { script, keys, arguments: Vec::new(), is_read_only: false, function: None };
-    let context =
-        Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0, caller: 0 };
+    let context = Context {
+        namespace: 0,
+        databases: 1,
+        value_bytes_max: 1024,
+        wall_ms: UnixTime::ZERO,
+        seed: 0,
+        caller: 0,
+    };
     let caller = Ok(Caller::unchecked(User::open_default()));
     let actor = Actor { caller, slot: None, origin: Origin::remote(Weak::new()) };
     ScriptJob::new(actor, vec![JobStep::new(context, StepWork::Script(call))], Instant::now() + LONG)

@@ -1,4 +1,5 @@
 use quorate_api::types::NodeSpec;
+use quorate_primitives::time::UnixTime;
 
 use super::*;
 
@@ -20,7 +21,7 @@ fn topology(third: PeerState) -> Topology {
         contact: Some(leader),
         replicas: replicas.to_vec(),
     };
-    let sign = |state| PeerHealth { state, contact_ms: 77 };
+    let sign = |state| PeerHealth { state, contact_ms: UnixTime::from_ms(77) };
     Topology {
         cluster_id: "test".to_owned(),
         epoch: 5,
@@ -93,7 +94,7 @@ fn slot_health_follows_leader_state() {
     for (state, reported_as) in
         [(PeerState::Alive, "ok"), (PeerState::Suspect, "pfail"), (PeerState::Down, "fail")]
     {
-        topology.health.insert(2, PeerHealth { state, contact_ms: 77 });
+        topology.health.insert(2, PeerHealth { state, contact_ms: UnixTime::from_ms(77) });
         let info = report(&topology).info();
         let slots = |how: &str| info.contains(&format!("cluster_slots_{how}:{}", 1 + u32::from(how == "ok")));
         match reported_as {
