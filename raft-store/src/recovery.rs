@@ -134,8 +134,7 @@ async fn append_members(
 pub struct ReplicaEnd {
     /// The last entry in the log or the snapshot.
     pub last: EntryId,
-    /// When a leader proposed the last commands in the log, in ms since the Unix epoch, if the tail of the
-    /// log contains any.
+    /// When a leader proposed the last commands in the log, if the tail of the log contains any.
     pub written_ms: Option<UnixTime>,
 }
 

@@ -261,7 +261,7 @@ mod tests {
             assert_eq!(skipped("1:2:7:0", std::slice::from_ref(&command)), [command]);
         }
 
-        // Group 0 is the meta group, whose keys are the cluster's metadata.
+        // Group 0 is the meta group.
         assert_eq!(skipped("0:2:7:0", &[delete(b"cluster")]), [delete(b"cluster")]);
     }
 

@@ -1,8 +1,7 @@
 //! How far a key's expiry may deviate from real time before the checker reports a violation.
 //!
-//! Keys expire by group time, the replicated clock of their Raft group. That clock drifts with the leader's
-//! clock and shifts slightly at a failover, so a test chooses the tolerances that fit the faults which it
-//! injects.
+//! Keys expire by group time. That clock drifts with the leader's clock and shifts slightly at a failover, so
+//! a test chooses the tolerances that fit the faults which it injects.
 
 /// How far expiry may deviate from real time. A limit of `None` is not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

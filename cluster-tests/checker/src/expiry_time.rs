@@ -1,6 +1,6 @@
 //! Tracks the possible range of a key's expiry time (`ExpiryTime`), and of the group time at which an
 //! operation took effect (`EffectTime`). The register model uses both to decide whether a key may have
-//! expired. Group time is the replicated clock of the key's Raft group, which alone determines expiry.
+//! expired.
 //!
 //! An operation with an unknown outcome reports no time, so an expiry time that it set is only known as a
 //! range. The range is exact: every result that depends on the expiry time either narrows or contradicts

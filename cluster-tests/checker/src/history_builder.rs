@@ -77,7 +77,7 @@ pub(crate) fn incr(call: u64, end: u64, by: i64, result: Option<(i64, u64)>) -> 
     op(call, end, Input::Incr { by }, result.map(output), outcome)
 }
 
-/// Sets the group time that the response reports: the replicated clock by which keys expire.
+/// Sets the group time that the response reports.
 pub(crate) fn at_time(mut op: Operation, time_ms: u64) -> Operation {
     op.time_ms = Some(time_ms);
     op

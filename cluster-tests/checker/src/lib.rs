@@ -61,8 +61,7 @@ use crate::history::{Consistency, Input, Operation, Outcome};
 pub const STEPS_MAX: u64 = 5_000_000;
 
 /// Runs every check that does not need real time on a Quorate history. Expiry times are checked against the
-/// *group time* that the responses report. That is the replicated clock of the key's Raft group, which
-/// advances with the group's log and alone decides when a key expires.
+/// group time that the responses report.
 pub fn check(history: &[Operation]) -> Verdict {
     check_with_tolerances(history, &Tolerances::NONE)
 }

@@ -1,5 +1,5 @@
-//! The model against which the linearizability search checks one key: a register with a version and an
-//! expiry time. The expiry time is in group time, the replicated clock of the key's Raft group.
+//! The model against which the linearizability search checks one key: a register with a version and an expiry
+//! time. The expiry time is in group time.
 //!
 //! An operation first finds the key present or expired, as its time and the expiry time allow; from there
 //! its effect is deterministic. The effect of an operation with unknown outcome is only partly known: its

@@ -33,7 +33,7 @@ pub enum Kind {
     LocalBackwards,
     /// A local read was older than its reported age.
     LocalStale,
-    /// Group time, the replicated clock by which a Raft group expires keys, went back.
+    /// Group time went back.
     TimeBackwards,
     /// A key expired before its expiry time.
     ExpiredEarly,

@@ -20,8 +20,7 @@ use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 pub const VALUE_BYTES_MAX: usize = FLOAT_TEXT_BYTES_MAX + 1;
 /// Initial wall clock, in Unix milliseconds.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// Initial group time (the replicated clock by which keys expire), in milliseconds. Far from the wall
-/// clock, so that mixing up the two is detected.
+/// Initial group time, in milliseconds. Far from the wall clock, so that mixing up the two is detected.
 const TIME_MS: u64 = 5_000_000;
 /// Milliseconds by which both clocks advance per command.
 const STEP_MS: u64 = 7;

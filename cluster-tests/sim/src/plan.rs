@@ -387,7 +387,7 @@ impl Plan {
 
     /// How far expiry may deviate from real time under this plan's faults. Crashes and outages do not
     /// increase the tolerance. `Tolerances::NONE` sets no bound at all: expiry is then checked only against
-    /// the group's replicated clock.
+    /// group time.
     pub(crate) fn expiry_tolerances(&self) -> Tolerances {
         let harmless = [
             Fault::MoveSlots,

@@ -2,7 +2,6 @@
 //!
 //! The comments use these terms:
 //! - A *heavy read* is too large for the event loop, and runs on a worker thread.
-//! - *Group time* is a group's replicated clock, which advances with its log entries.
 //! - An *idempotency record* is the stored result of a request with an idempotency key.
 //! - A *session* stores a group's replies to one node's proposals, until that node acknowledges them.
 //! - A *dry run* executes commands on a scratch map, so that their results can be committed afterwards.

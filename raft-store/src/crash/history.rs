@@ -143,7 +143,7 @@ struct State {
 
 #[derive(Debug, PartialEq)]
 struct Summary {
-    /// The map's replicated clock, which the timestamps of the entries advance.
+    /// The map's group time, which the timestamps of the entries advance.
     time_ms: u64,
     version: u64,
     keys: Vec<Lookup>,

@@ -1,5 +1,5 @@
-//! Redis function libraries, as the meta group (the Raft group with the cluster's metadata) stores them:
-//! their code, and the functions that the code registers.
+//! Redis function libraries, as the meta group stores them: their code, and the functions that the code
+//! registers.
 //!
 //! The numbered databases share one set of libraries, as the databases of a Redis server do. Every other
 //! namespace has a set of its own.

@@ -5,7 +5,7 @@
 //! ago. A voter that is further behind does not keep its group writable when another one fails
 //! (`docs/design/placement.md`).
 //!
-//! Group 0 is the meta group, which stores the cluster's metadata and serves no keys.
+//! Group 0 is the meta group, which serves no keys.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};

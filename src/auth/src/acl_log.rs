@@ -40,9 +40,9 @@ pub struct AclLogEntry {
     pub count: u64,
     /// The last client, in the format of `CLIENT LIST`.
     pub client: Vec<u8>,
-    /// The time of the first denial, in ms since 1970.
+    /// The time of the first denial.
     pub created_ms: UnixTime,
-    /// The time of the last denial, in ms since 1970.
+    /// The time of the last denial.
     pub updated_ms: UnixTime,
 }
 

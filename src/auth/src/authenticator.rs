@@ -42,10 +42,10 @@ const NEVER: u64 = u64::MAX;
 /// The time at which an authentication decision is made, by wall clock and monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Wall-clock time in ms since the Unix epoch, used for expiry.
+    /// Wall-clock time, used for expiry.
     pub wall_ms: UnixTime,
-    /// Monotonic time in ms, used to rate-limit failed logins and to measure the time since the registry
-    /// was last confirmed.
+    /// Monotonic time, used to rate-limit failed logins and to measure the time since the registry was last
+    /// confirmed.
     pub boot_ms: BootTime,
     /// Whether the registry is accepted however long ago it was last confirmed. This is set for requests
     /// that read the metrics. Otherwise a node that has lost its quorum could not report the loss, and the

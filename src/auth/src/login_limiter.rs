@@ -31,7 +31,7 @@ pub(super) struct Limiter {
 
 #[derive(Debug, Default)]
 struct Bucket {
-    /// The time at which the last failure will be forgotten, in ms.
+    /// The time at which the last failure will be forgotten.
     empty_at_ms: BootTime,
     locked_until_ms: BootTime,
     /// The hashes of the latest wrong credentials, oldest first.

@@ -50,7 +50,7 @@ pub enum RegistryError {
 /// group's time ignores such a jump.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpiryClocks {
-    /// This node's wall clock, in ms since 1970.
+    /// This node's wall clock.
     pub wall_ms: UnixTime,
     /// The meta group's time, or `None` if this node does not know it yet. No token is deleted then.
     pub meta_time: Option<GroupTime>,

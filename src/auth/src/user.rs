@@ -62,9 +62,9 @@ pub struct User {
     /// Whether one selector allows everything. This is precomputed, because it is checked for every
     /// command.
     is_unrestricted: bool,
-    /// When the user was created, in ms since 1970.
+    /// When the user was created.
     pub created_ms: UnixTime,
-    /// When the user expires, in ms since 1970, or `None` if it never does.
+    /// When the user expires, or `None` if it never does.
     pub expires_ms: Option<UnixTime>,
     /// When the user expires in the meta group's time, or `None` if it never does. It cannot be derived from
     /// `expires_ms`, because the meta group's time may have any offset from the wall clock.

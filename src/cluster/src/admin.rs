@@ -83,9 +83,8 @@ impl AdminClient {
         nodes.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect()
     }
 
-    /// Sends a request that any node but this one can execute. It goes to the first of `nodes` whose
-    /// response to a probe shows that it is active, and has a leader for the meta group (the group that
-    /// stores the cluster metadata).
+    /// Sends a request that any node but this one can execute. It goes to the first of `nodes` whose response
+    /// to a probe shows that it is active, and has a leader for the meta group.
     pub(crate) async fn call_any_other<T: DeserializeOwned>(
         &self,
         nodes: Vec<NodeId>,

@@ -238,8 +238,8 @@ pub(crate) fn leader_of(
     leading.max_by_key(|(_, led)| led.term)
 }
 
-/// For each node, the range of its metrics history that the requester already has: the end times of the
-/// first and the last period, in ms.
+/// For each node, the range of its metrics history that the requester already has: the end times of the first
+/// and the last period.
 pub(crate) type KnownPeriods = BTreeMap<NodeId, (UnixTime, UnixTime)>;
 
 /// The peer addresses known to one node.

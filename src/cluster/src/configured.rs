@@ -25,8 +25,8 @@ use crate::limits::CONFIGURED_RETRY_PAUSE;
 /// The text of each setting, by name.
 type Texts = BTreeMap<String, String>;
 
-/// Applies the changes, and retries until it succeeds. If there are any changes, this requires the meta
-/// group, which stores the cluster metadata, to be available.
+/// Applies the changes, and retries until it succeeds. If there are any changes, this requires the meta group
+/// to be available.
 pub(crate) async fn apply_changes(node: &Node) {
     let previous = node.storage().identity.lock().identity.configured.clone();
     let configured = loop {

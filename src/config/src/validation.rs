@@ -123,7 +123,7 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     let groups = config.groups as usize;
     let nodes = expect.clamp(1, NODES_MAX);
     let groups_max = REPLICAS_MAX * nodes / config.replication_factor.clamp(1, nodes);
-    // `--groups` does not count the meta group, which stores the cluster's metadata.
+    // `--groups` does not count the meta group.
     let groups_max = groups_max.min(GROUPS_MAX as usize - 1);
     require(
         errors,

@@ -31,8 +31,8 @@ const UNSET: i64 = i64::MIN;
 pub(crate) struct GroupClock {
     /// Group time minus the boot clock, in ms, or [`UNSET`] before any time was received.
     offset: AtomicI64,
-    /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot
-    /// clock. Before that, the offset comes from old entries and does not include the time since.
+    /// When the offset was last adjusted to a leader's clock, which may be this node's. Before that, the
+    /// offset comes from old entries and does not include the time since.
     adjusted_at_ms: Mutex<Option<BootTime>>,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
@@ -51,7 +51,7 @@ impl GroupClock {
         }
     }
 
-    /// Returns the estimated time on the leader's clock, in ms, or 0 before any time was received.
+    /// Returns the estimated time on the leader's clock, or 0 before any time was received.
     pub(crate) fn now_ms(&self) -> GroupTime {
         match self.offset.load(Ordering::Acquire) {
             UNSET => GroupTime::ZERO,
@@ -143,7 +143,7 @@ impl GroupClock {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockReading {
     time_ms: GroupTime,
-    /// When the message arrived, in ms of the boot clock.
+    /// When the message arrived.
     received_at_ms: BootTime,
 }
 

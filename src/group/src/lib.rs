@@ -307,7 +307,7 @@ impl Group {
         self.batcher.propose(batch).await
     }
 
-    /// Returns the leader's clock as this replica estimates it, in ms. `expires_in_ms` counts from it.
+    /// Returns the leader's clock as this replica estimates it. `expires_in_ms` counts from it.
     pub fn now_ms(&self) -> GroupTime {
         self.leadership.now_ms()
     }

@@ -30,8 +30,8 @@ pub struct ReleasedSlots {
     pub epoch: u64,
     /// The source group's version: the counter from which it numbers the writes to its keys.
     pub version: u64,
-    /// The latest time stated by a request whose idempotency record has expired and been removed, in ms.
-    /// See [`TtlMap::expired_requests_until_ms`].
+    /// The latest time stated by a request whose idempotency record has expired and been removed. See
+    /// [`TtlMap::expired_requests_until_ms`].
     pub expired_requests_until_ms: ClusterTime,
     /// The slots from which keys were removed, each with the largest version of its removed keys.
     pub removed: Vec<(Slot, u64)>,

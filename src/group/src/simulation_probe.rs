@@ -75,7 +75,7 @@ pub struct GroupProbe {
     pub snapshot: Option<EntryId>,
     /// The newest configuration in the log, committed or not.
     pub members: MembersProbe,
-    /// The group time of the state: the replicated clock by which keys expire, in ms.
+    /// The group time of the state.
     pub time_ms: GroupTime,
     /// The version (sequence number) of the last change to the state.
     pub version: u64,

@@ -61,9 +61,8 @@ impl ReplicaStatus {
         self.leadership.with_metrics(|metrics| Some((metrics.current_term, metrics.current_leader?)))
     }
 
-    /// Returns the expiry lag: how far group time (the replicated clock by which keys expire) is behind the
-    /// leader's clock, as this replica knows it. Returns zero if no key's expiry time has passed by the
-    /// leader's clock.
+    /// Returns the expiry lag: how far group time is behind the leader's clock, as this replica knows it.
+    /// Returns zero if no key's expiry time has passed by the leader's clock.
     pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.leadership.now_ms();
         let is_due = self.leadership.applied.expiry_time().is_some_and(|expiry_time| expiry_time <= now_ms);

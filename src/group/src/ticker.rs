@@ -1,5 +1,5 @@
-//! The ticks that advance group time, the replicated clock by which keys expire. That clock moves only when
-//! a log entry is applied. A tick is a log entry without commands.
+//! The ticks that advance group time. That clock moves only when a log entry is applied. A tick is a log
+//! entry without commands.
 //!
 //! Every applied entry removes a bounded number of expired keys, so a busy group needs no ticks. In an idle
 //! group, the leader proposes ticks to remove them in batches, as Redis's `activeExpireCycle` does. A tick

@@ -109,8 +109,7 @@ pub(crate) struct AppendHeader {
     pub(crate) lease: bool,
     /// Whether the leader has been unable to commit for a while, although this message gets through.
     pub(crate) lacks_quorum: bool,
-    /// The leader's clock in ms, or `None` while that clock may still lack the time for which its node was
-    /// down.
+    /// The leader's clock, or `None` while that clock may still lack the time for which its node was down.
     pub(crate) time_ms: Option<GroupTime>,
     /// The index of the leadership's first entry, once the leader has applied it. It shows a follower
     /// whether it has committed entries that the group has lost.

@@ -1,9 +1,9 @@
 //! Limits, timeouts and intervals of a node.
 //!
-//! A group's *map* is its keys and values in memory, and its *time* is its replicated clock. Large values
-//! travel in *chunks* of `CHUNK_BYTES`. A transaction on keys in several groups first sends each of them a
-//! *prepare*, which locks its keys; the node that does so is the *coordinator*, and the groups are the
-//! *participants*. *Read-through* fetches missing keys from their *origin*, the service behind the cache.
+//! A group's *map* is its keys and values in memory. Large values travel in *chunks* of `CHUNK_BYTES`. A
+//! transaction on keys in several groups first sends each of them a *prepare*, which locks its keys; the node
+//! that does so is the *coordinator*, and the groups are the *participants*. *Read-through* fetches missing
+//! keys from their *origin*, the service behind the cache.
 
 use std::time::Duration;
 

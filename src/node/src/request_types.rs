@@ -57,8 +57,7 @@ pub struct ReadOk {
     pub revision: Revision,
     /// The revision at which a cross-group transaction last committed in the group.
     pub last_cross_group_commit: Revision,
-    /// The group time (the group's replicated clock, by which keys expire) of the read, in ms. The entry's
-    /// remaining TTL is its expiry time minus this.
+    /// The group time of the read. The entry's remaining TTL is its expiry time minus this.
     pub time_ms: GroupTime,
     /// The consistency level of the read.
     pub consistency: Consistency,
@@ -162,7 +161,7 @@ impl<T> Completed<T> {
 pub struct WriteOk {
     /// The group that applied the write.
     pub group: GroupId,
-    /// The group time at which the write was applied, in ms.
+    /// The group time at which the write was applied.
     pub time_ms: GroupTime,
     /// The reply to the write command.
     pub reply: Reply,

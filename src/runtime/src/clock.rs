@@ -56,8 +56,7 @@ pub fn suspended_ms() -> u64 {
     (ns(ClockId::Boottime) / NS_PER_MS).saturating_sub(ns(ClockId::Monotonic) / NS_PER_MS)
 }
 
-/// Returns the wall clock, in ms since 1970. It may step in both directions, so keys expire by their
-/// group's replicated clock and not by this one.
+/// Returns the wall clock. It may step in both directions, so keys do not expire by it.
 pub fn wall_ms() -> UnixTime {
     #[cfg(feature = "simulation")]
     if let Some(world) = world() {

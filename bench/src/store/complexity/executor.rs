@@ -16,7 +16,7 @@ use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
 use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
 
-/// The time of the group's replicated clock in every log entry. It stands still, so that no TTL runs out.
+/// The group time in every log entry. It stands still, so that no TTL runs out.
 const TIME_MS: u64 = 1_000;
 /// The Unix time that commands with an absolute time, such as `EXPIREAT`, are compared with.
 const WALL_MS: u64 = 1_800_000_000_000;

@@ -1,5 +1,5 @@
 //! Tests the linearizability search and its model of expiry against brute force: a reference store executes
-//! the operations in every order and at every group time (the replicated clock that determines expiry).
+//! the operations in every order and at every group time.
 //!
 //! The reference store is the one that generates histories: a map with expiry times, written independently
 //! of the checker's model. It produces a history, and then some results are falsified, so that both valid

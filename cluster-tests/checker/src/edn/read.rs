@@ -143,8 +143,8 @@ impl HistoryReader {
     fn complete(&self, op: &mut Operation, map: &Value, return_ns: u64) -> anyhow::Result<()> {
         op.return_ns = return_ns;
 
-        // These keys are Quorate's own, all in ms: the replicated clock of the key's group, the staleness
-        // bound of a local read, and the remaining TTL (or `:never`).
+        // These keys are Quorate's own, all in ms: the group time, the staleness bound of a local read, and
+        // the remaining TTL (or `:never`).
         op.time_ms = map.get("group-time").as_u64();
         op.age_ms = map.get("age").as_u64();
         op.expires = match map.get("expires") {

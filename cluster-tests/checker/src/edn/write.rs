@@ -122,8 +122,8 @@ fn add_result_fields(op: &Operation, pairs: &mut Pairs) {
         _ => {}
     }
 
-    // These keys are Quorate's own, all in ms: the replicated clock of the key's group, the staleness bound
-    // of a local read, and the remaining TTL.
+    // These keys are Quorate's own, all in ms: the group time, the staleness bound of a local read, and the
+    // remaining TTL.
     pairs.add("group-time", option(op.time_ms));
     pairs.add("age", option(op.age_ms));
     match op.expires {

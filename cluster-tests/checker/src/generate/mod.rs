@@ -50,7 +50,7 @@ const LATENCY_US_MAX: u64 = 2000;
 const PAUSE_US_MAX: u64 = 500;
 /// Maximum TTL, in ms.
 const TTL_MS_MAX: u64 = 40;
-/// The group time when a history begins, in ms. Group time is the replicated clock by which keys expire.
+/// The group time when a history begins, in ms.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// An operation that takes effect at `at_ns`, or never.

@@ -27,8 +27,7 @@ impl Store {
         self.entries.get(key).map_or(0, |entry| entry.version)
     }
 
-    /// Executes one operation at `now_ms`, which stands for group time: the replicated clock by which a
-    /// Raft group expires keys.
+    /// Executes one operation at `now_ms`, which stands for group time.
     pub(crate) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
         if self.entries.get(key).is_some_and(|e| e.expiry_time_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);

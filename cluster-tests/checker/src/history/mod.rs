@@ -3,8 +3,7 @@
 //!
 //! The format is that of the histories in `data/`, which come from other projects: `op` and `in` are the
 //! input, and `out` is the output. Times of calls and returns are nanoseconds on one monotonic clock shared
-//! by all clients of a test run. Expiry uses *group time* instead, the replicated clock of the key's Raft
-//! group, which responses report in milliseconds.
+//! by all clients of a test run. Expiry uses group time instead, which responses report in milliseconds.
 
 mod json_lines;
 

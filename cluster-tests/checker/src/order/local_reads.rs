@@ -20,8 +20,7 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     misses_are_fresh(operations, &reads, report);
 }
 
-/// Checks that neither versions nor group times (the replicated clock of the key's Raft group) go backwards
-/// on one connection.
+/// Checks that neither versions nor group times go backwards on one connection.
 fn reads_are_monotonic<'a>(reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut last_version: BTreeMap<(u64, u64, u64), &Operation> = BTreeMap::new();
     let mut last_time = last_version.clone();

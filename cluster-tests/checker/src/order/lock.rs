@@ -32,8 +32,8 @@ fn is_grant(op: &Operation) -> bool {
     if_absent && matches!(op.output, Some(Output::Written { .. }))
 }
 
-/// Whether the first grant was still valid when the second was made, by group time: the replicated clock by
-/// which keys expire. `false` if a time is needed but was not reported.
+/// Whether the first grant was still valid when the second was made, by group time. `false` if a time is
+/// needed but was not reported.
 fn grants_overlap(first: &Operation, second: &Operation) -> bool {
     let Some(ttl_ms) = first.input.ttl_ms() else { return true };
     match (first.time_ms, second.time_ms) {

@@ -1,9 +1,8 @@
 //! Cheap anomaly checks based on versions, times and unique values. Each anomaly is reported with its kind.
 //!
-//! They rely on three per-key invariants: versions strictly increase, group time (the replicated clock by
-//! which keys expire) never goes backwards, and each value or element is written by exactly one operation.
-//! The checks have no false positives: if an operation with unknown outcome could explain a result, they
-//! leave it to the linearizability search.
+//! They rely on three per-key invariants: versions strictly increase, group time never goes backwards, and
+//! each value or element is written by exactly one operation. The checks have no false positives: if an
+//! operation with unknown outcome could explain a result, they leave it to the linearizability search.
 
 mod counter;
 mod list;

@@ -1,5 +1,5 @@
-//! Checks that group time, the replicated clock by which keys expire, never goes backwards, and that keys
-//! expire neither too early nor too late in real time.
+//! Checks that group time never goes backwards, and that keys expire neither too early nor too late in real
+//! time.
 
 use std::collections::HashMap;
 

@@ -33,8 +33,7 @@ pub struct OperationResult {
     pub outcome: Outcome,
     /// The result, if the outcome is `ok`.
     pub output: Option<Output>,
-    /// The group time in the response, in ms: the replicated clock by which the key's Raft group expires
-    /// keys.
+    /// The group time in the response, in ms.
     pub time_ms: Option<u64>,
     /// The staleness bound of a local read (one from the node's own replica), in ms, if the response gave
     /// one.

@@ -134,8 +134,8 @@ impl ReadingClient {
         let mut history = Vec::new();
         for ((key, _), mut result) in reads.into_iter().zip(results) {
             if local_reads {
-                // The group time (the group's replicated clock) that a replica reports lags too. Omit it,
-                // so that only stale values count as violations.
+                // The group time that a replica reports lags too. Omit it, so that only stale values count as
+                // violations.
                 result.time_ms = None;
             }
             history.extend(self.record(key, Input::Get(Consistency::Linearizable), call_ns, result));

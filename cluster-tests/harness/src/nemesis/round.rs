@@ -264,7 +264,7 @@ fn mix(plan: &Plan) -> Mix {
 }
 
 /// Stops the clients and checks their history, with final reads of every key if the cluster recovered. Each
-/// group has its own replicated clock, so the times that responses report are ignored if slots migrated.
+/// group has its own time, so the times that responses report are ignored if slots migrated.
 async fn check_history(
     cluster: &Cluster,
     Clients { running, redis, readers }: Clients,

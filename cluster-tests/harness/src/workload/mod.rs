@@ -153,8 +153,8 @@ impl RunningWorkload {
         Self::check(cluster, seed, self.finish(&nodes, keys).await?).await
     }
 
-    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own
-    /// replicated clock, so the times that the operations on a key report cannot be compared.
+    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so
+    /// the times that the operations on a key report cannot be compared.
     ///
     /// # Errors
     /// As for [`Self::stop_and_check`].

@@ -24,8 +24,8 @@ pub enum Protocol {
 
 impl Protocol {
     /// Whether this protocol supports a workload kind. The Redis protocol reports neither versions, which
-    /// lock renewal needs, nor group time (the group's replicated clock), which exact expiry time checks
-    /// need. The expiry times of hash fields are therefore checked against real time only.
+    /// lock renewal needs, nor group time, which exact expiry time checks need. The expiry times of hash
+    /// fields are therefore checked against real time only.
     pub fn supports(self, kind: Kind) -> bool {
         match kind {
             Kind::Ttl | Kind::Lease => self == Self::Http,

@@ -42,7 +42,7 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     };
     let mut victims = Vec::new();
 
-    // Group 0 is the meta group, which stores the cluster's metadata and no keys.
+    // Group 0 is the meta group, which stores no keys.
     while voters[1..].iter().all(|voters| has_majority(voters, &survivors)) {
         victims.extend(survivors.pop());
     }

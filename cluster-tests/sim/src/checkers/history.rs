@@ -16,9 +16,8 @@ pub(crate) fn check(history: &[Operation], plan: &Plan) -> Result<(), Violation>
     }
     let tolerances = plan.expiry_tolerances();
 
-    // A response's `time_ms` comes from its group's own replicated clock. If slots migrate, the times of
-    // one key come from different clocks, so they are removed, and late expiry is only checked against real
-    // time.
+    // A response's `time_ms` is in the time of its own group. If slots migrate, the times of one key come
+    // from different clocks, so they are removed, and late expiry is only checked against real time.
     let verdict = if plan.faults.contains(&Fault::MoveSlots) {
         let timeless = |operation: &Operation| Operation { time_ms: None, ..operation.clone() };
         quorate_checker::check_with_tolerances(&history.iter().map(timeless).collect::<Vec<_>>(), &tolerances)

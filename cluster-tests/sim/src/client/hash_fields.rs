@@ -86,8 +86,7 @@ pub(crate) fn field_reply(reply: &Value) -> Option<FieldReply> {
     }
 }
 
-/// Converts a Redis reply to a result of the history. `time_ms` is the time on the group's replicated
-/// clock.
+/// Converts a Redis reply to a result of the history. `time_ms` is a group time.
 fn classify(input: &Input, reply: Value, time_ms: u64) -> OperationResult {
     if let Value::Error(error) = reply {
         return OperationResult::failed(error);

@@ -10,8 +10,7 @@ pub(crate) struct OperationResult {
     pub(crate) outcome: Outcome,
     /// What a successful operation returned.
     pub(crate) output: Option<Output>,
-    /// The group time in the response, in ms. Group time is the replicated clock of the key's group, which
-    /// determines expiry.
+    /// The group time in the response, in ms.
     pub(crate) time_ms: Option<u64>,
     /// The error message, or an empty string.
     pub(crate) error: String,

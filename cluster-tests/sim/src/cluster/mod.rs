@@ -5,7 +5,7 @@
 //! run concurrently, and one machine's actions reach the others in the next tick at the earliest.
 //!
 //! *True time* is this simulated time, from which the clocks of the machines may drift. Group 0 is the meta
-//! group, which stores the cluster metadata. The data groups are numbered from 1.
+//! group. The data groups are numbered from 1.
 
 mod failover_log;
 pub(crate) mod machine;

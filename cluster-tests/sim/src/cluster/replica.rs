@@ -66,7 +66,7 @@ pub(crate) struct Replica {
     pub(crate) snapshot: Option<LogId>,
     /// Its newest configuration.
     pub(crate) members: Members,
-    /// The group's replicated clock (group time), in ms.
+    /// The group time, in ms.
     pub(crate) time_ms: u64,
     /// The group's mutation counter, from which written keys get their versions.
     pub(crate) version: u64,

@@ -1,7 +1,7 @@
-//! Checks that a group's replicated clock (group time) and its version counter never decrease along the log,
-//! and are equal on all replicas at the same entry. For the clock, this is invariant 6 of
-//! `docs/design/invariants.md`. Invariant 7, that a key's version only increases, relies on the counter, but
-//! this file does not check the versions of individual keys.
+//! Checks that a group's time and its version counter never decrease along the log, and are equal on all
+//! replicas at the same entry. For the clock, this is invariant 6 of `docs/design/invariants.md`. Invariant
+//! 7, that a key's version only increases, relies on the counter, but this file does not check the versions
+//! of individual keys.
 //!
 //! Applying an entry sets group time to `max(old, stamped)`, the later of the old time and the entry's
 //! timestamp, as in TigerBeetle (`src/vsr/clock.zig`).

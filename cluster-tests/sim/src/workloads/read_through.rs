@@ -179,9 +179,8 @@ impl Workload for OriginWorkload {
     }
 }
 
-/// Whether a group's replicated clock has advanced past the retention of idempotency records, which are the
-/// stored results of requests. That happens if a whole group was down and its next leader's wall clock was
-/// ahead.
+/// Whether a group's time has advanced past the retention of idempotency records, which are the stored
+/// results of requests. That happens if a whole group was down and its next leader's wall clock was ahead.
 fn idempotency_records_expired(cluster: &Cluster) -> bool {
     let times =
         || cluster.history.iter().filter_map(|operation| operation.time_ms).filter(|time_ms| *time_ms > 0);

@@ -2,7 +2,6 @@
 //! to show that the test suite detects it.
 //!
 //! The descriptions use these terms:
-//! - *Group time* is a group's replicated clock, which alone determines expiry.
 //! - A *semi-sync* write is acknowledged before the replicas sync it, and an *async* one before it commits.
 //! - A *write intent* is a prepared write that stays invisible until its transaction commits.
 //! - A *resolver* is a group that determines a prepared transaction's outcome without its coordinator.

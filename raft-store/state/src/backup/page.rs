@@ -114,7 +114,7 @@ impl PageWriter {
         let mut keys = 0;
         let mut scratch = BytesMut::new();
 
-        // The map's times are on the group's replicated clock, and a backup stores Unix times.
+        // The map's times are in group time, and a backup stores Unix times.
         let ahead_ms = map.wall_ms().offset_from(map.time_ms());
         let mut before = from;
         self.next = None;

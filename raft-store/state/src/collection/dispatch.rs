@@ -40,8 +40,8 @@ pub struct CollectionCommand {
     work: Work,
     /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
-    /// Whether the command sets or returns field expiry times. Those are in *group time*, the group's
-    /// replicated clock; see [`CollectionCall::at`].
+    /// Whether the command sets or returns field expiry times. Those are in group time; see
+    /// [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
     /// Returns whether Redis checks the key's type before it checks these arguments. They are then not
     /// validated in advance, because a key of another type must get `WRONGTYPE` instead of the argument

@@ -9,8 +9,7 @@
 //! These commands never see a field whose expiry time has passed, because the map removes such fields
 //! first.
 //!
-//! *Group time* is the group's replicated clock, which advances with its log entries. Expiry times are
-//! stored in group time, and `now_ms` is its current value.
+//! Expiry times are stored in group time, and `now_ms` is its current value.
 
 use std::collections::BTreeSet;
 

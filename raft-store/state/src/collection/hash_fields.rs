@@ -1,8 +1,8 @@
 //! The hash data structure: fields with values, and the expiry times of those that expire.
 //!
-//! Field expiry times are in ms, on the same clock as the expiry time of the entry that contains the hash.
-//! In a group's map that is *group time*, the group's replicated clock, and in a backup or an RDB file it
-//! is Unix time. In a [`Set`](crate::command::Set) command they are TTLs.
+//! Field expiry times are in ms, on the same clock as the expiry time of the entry that contains the hash. In
+//! a group's map that is group time, and in a backup or an RDB file it is Unix time. In a
+//! [`Set`](crate::command::Set) command they are TTLs.
 
 use std::ops::Deref;
 
@@ -85,7 +85,7 @@ impl Hash {
         self.fields.remove_all(fields)
     }
 
-    /// Returns the expiry time of a field in ms, if it has one.
+    /// Returns the expiry time of a field, if it has one.
     pub fn expiry_time(&self, field: &[u8]) -> Option<GroupTime> {
         let expiry_times = self.expiry_times.as_ref()?;
         expiry_times.scored.score(field).map(|score| expiry_times.expiry_time_of(score))

@@ -33,8 +33,8 @@ pub enum CollectionReply {
     Map(Vec<(Self, Self)>),
     /// An ordered list of pairs, such as members with their scores.
     Pairs(Vec<(Self, Self)>),
-    /// The expiry times of hash fields in ms of group time (the group's replicated clock), or Redis's
-    /// negative code for a field that has none or does not exist.
+    /// The expiry times of hash fields in group time, or Redis's negative code for a field that has none or
+    /// does not exist.
     ExpiryTimes(Vec<i64>),
     /// An error: the command was rejected.
     Rejected(Rejection),

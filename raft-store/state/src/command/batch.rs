@@ -2,8 +2,6 @@
 //! The leader fills a `BatchBuilder`, and every replica decodes the resulting `CommandBatch` when it
 //! applies the entry.
 //!
-//! *Group time* is the group's replicated clock, which advances with its log entries.
-//!
 //! A batch usually combines the *proposals* of several nodes. A proposal is one attempt of a node to
 //! execute some commands. Its *tag* identifies it, so that the group can keep the replies for a node that
 //! loses them.
@@ -87,7 +85,7 @@ impl CommandBatch {
         self.0[0] & DEFERS_SYNC != 0
     }
 
-    /// Returns the leader's group time when it proposed the entry, in ms.
+    /// Returns the leader's group time when it proposed the entry.
     pub fn time_ms(&self) -> GroupTime {
         GroupTime::from_ms((&self.0[TIME_OFFSET..]).get_u64_le())
     }

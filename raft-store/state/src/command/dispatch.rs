@@ -63,8 +63,7 @@ pub(super) trait ReplicatedCommand: CommandCodec {
         0
     }
 
-    /// Applies the command at the map's group time, which is the group's replicated clock. A rejected
-    /// command changes nothing at all.
+    /// Applies the command at the map's group time. A rejected command changes nothing at all.
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection>;
 
     /// Like [`Self::apply`]. `at` is the precomputed location of the first key, if the caller has it.

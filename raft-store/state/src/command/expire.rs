@@ -3,8 +3,6 @@
 //!
 //! Changing a key's expiry time preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different expiry times.
-//!
-//! *Group time* is the group's replicated clock, which advances with its log entries.
 
 use quorate_primitives::key::Key;
 use quorate_primitives::time::{GroupTime, UnixTime};
@@ -54,7 +52,7 @@ impl ReplicatedCommand for Expire {
 pub struct ExpireAt {
     /// The key.
     pub key: Key,
-    /// The Unix time at which the key expires, in ms. A time that has passed deletes the key.
+    /// The Unix time at which the key expires. A time that has passed deletes the key.
     pub at_ms: UnixTime,
     /// The condition on the current expiry time.
     pub only: ExpireCondition,

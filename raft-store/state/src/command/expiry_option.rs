@@ -1,5 +1,4 @@
-//! The expiry option of a write. Expiry times derive from *group time*, the replicated clock that advances
-//! with a group's log entries, and never from a local clock.
+//! The expiry option of a write. Expiry times derive from group time, and never from a local clock.
 
 use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::time::{GroupTime, UnixTime};
@@ -20,8 +19,8 @@ pub enum Expiry {
     JitteredMs(u64),
     /// The key's current expiry time, if any. A new key gets that of [`Expiry::Default`].
     Keep,
-    /// The key expires at this Unix time, in ms, by the wall clock in the log. It gets no jitter. If the time
-    /// has passed, the write deletes the key.
+    /// The key expires at this Unix time, by the wall clock in the log. It gets no jitter. If the time has
+    /// passed, the write deletes the key.
     AtMs(UnixTime),
 }
 

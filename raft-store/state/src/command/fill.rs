@@ -141,8 +141,8 @@ pub struct RenewFillLease {
 }
 
 impl RenewFillLease {
-    /// Returns the command that gives a key's fill lease `ttl_ms` from now on, by the group's replicated
-    /// clock. 0 releases the lease.
+    /// Returns the command that gives a key's fill lease `ttl_ms` from now on, in group time. 0 releases the
+    /// lease.
     pub fn new(key: Key, token: u64, ttl_ms: u64) -> Self {
         Self { lease: key.fill_lease(), key, token, ttl_ms }
     }

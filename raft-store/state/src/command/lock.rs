@@ -94,7 +94,7 @@ pub struct AcquireLock {
     pub key: Key,
     /// The requesting owner.
     pub owner: String,
-    /// The time to live from now on, in milliseconds of group time (the group's replicated clock).
+    /// The time to live from now on, in milliseconds of group time.
     pub ttl_ms: u64,
 }
 

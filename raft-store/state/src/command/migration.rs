@@ -96,7 +96,7 @@ impl ReplicatedCommand for ReleaseSlots {
 pub struct AcquireSlots {
     /// The transaction ID.
     pub id: TxnId,
-    /// This group's time in ms, read before the source stopped serving the slots; see
+    /// This group's time, read before the source stopped serving the slots; see
     /// [`Prepare::start_ms`](super::Prepare::start_ms).
     pub start_ms: GroupTime,
     /// The source group, from which the slots migrate.
@@ -209,8 +209,8 @@ impl ReplicatedCommand for AssignSlots {
     }
 }
 
-/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group
-/// time (the group's replicated clock) using the wall clock in the log. Expired entries are not stored.
+/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group time
+/// using the wall clock in the log. Expired entries are not stored.
 ///
 /// Each entry gets a new version, higher than its original one, so a client that remembers a version from
 /// before the backup sees that the key has changed.

@@ -2,9 +2,8 @@
 //! with its encoding and its effect on the map. The `commands!` list below generates the `Command` enum
 //! from them, and `CommandBatch` packs commands into a Raft log entry.
 //!
-//! A command is pure data. Its result depends only on the map, the group time (a replicated clock that the
-//! log entries advance) and the command itself, so all replicas that apply the same log reach the same
-//! state.
+//! A command is pure data. Its result depends only on the map, the group time and the command itself, so all
+//! replicas that apply the same log reach the same state.
 //!
 //! The length and media type of a value are validated at apply time, in case the HTTP or Redis layer missed
 //! them, and a violation yields a [`Rejection`]. Every command that can be encoded can therefore be

@@ -1,6 +1,6 @@
 //! `set-namespaces`: updates a group's copy of the namespace table. A namespace is a separate keyspace with
-//! its own settings, like a Redis database. The meta group, which stores the cluster's metadata, maintains
-//! the table, and every change increases its *epoch*.
+//! its own settings, like a Redis database. The meta group maintains the table, and every change increases
+//! its *epoch*.
 //!
 //! This file also finds the namespaces that any other command uses, so that the leader can refuse a command
 //! whose sender has a different view of one of them.

@@ -73,8 +73,7 @@ pub struct Written {
     pub version: u64,
     /// Whether the key was absent before.
     pub created: bool,
-    /// When the key expires, in ms of group time (the group's replicated clock), or `None` if it never
-    /// expires.
+    /// When the key expires, or `None` if it never expires.
     pub expiry_time: Option<GroupTime>,
     /// The new value, for commands that compute one (`Incr`, `IncrFloat`, `AcquireLock`). `Append` returns
     /// only the new length, in `len`.

@@ -29,9 +29,8 @@ pub struct Set {
 }
 
 impl Set {
-    /// Returns the change that the command makes to its key at `now_ms`, in group time (the group's
-    /// replicated clock). `current` is the version and the times of the key's entry, unless the key is
-    /// absent or expired.
+    /// Returns the change that the command makes to its key at `now_ms`, in group time. `current` is the
+    /// version and the times of the key's entry, unless the key is absent or expired.
     pub(crate) fn change(
         &self,
         current: Option<Stamp>,

@@ -41,8 +41,7 @@ pub struct Prepare {
     /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and
     /// never commits.
     pub participants: Vec<GroupId>,
-    /// This group's time (its replicated clock) in ms, read before any participant was prepared. An earlier
-    /// time is safe.
+    /// This group's time, read before any participant was prepared. An earlier time is safe.
     ///
     /// The command is rejected with [`Rejection::Aborted`] if this time is too far in the past. The group
     /// may have recorded an abort of the transaction, and that record may have expired since.

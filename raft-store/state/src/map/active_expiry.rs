@@ -12,10 +12,9 @@
 //!     + min(p / EXPIRED_PENDING_SHARE, EXPIRED_PENDING_REMOVED_MAX)
 //! ```
 //!
-//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks
-//! with each log entry: 500,000 keys that expire simultaneously are gone after about 320 log entries. That
-//! includes *ticks*, the log entries without commands with which the leader advances group time (the
-//! group's replicated clock).
+//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks with
+//! each log entry: 500,000 keys that expire simultaneously are gone after about 320 log entries. That
+//! includes *ticks*, the log entries without commands with which the leader advances group time.
 
 use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,

@@ -34,8 +34,7 @@ pub(crate) struct Change<'a> {
     pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the key was absent or expired before.
     pub(crate) created: bool,
-    /// The creation time that the key gets, in ms of group time (the replicated clock that log entries
-    /// advance).
+    /// The creation time that the key gets.
     pub(crate) created_ms: GroupTime,
     pub(crate) modified_ms: GroupTime,
     /// Whether the entry is probably a client's distributed lock. Ignored unless it has an expiry time.

@@ -105,8 +105,8 @@ impl TtlMap {
             return intent;
         }
         if matches!(part, ValuePart::UnixTime) {
-            // Only `get_part` adds the offset from group time, the group's replicated clock, to Unix time.
-            // This part has no value, so it is never heavy.
+            // Only `get_part` adds the offset from group time to Unix time. This part has no value, so it is
+            // never heavy.
             return self.get_part(key, part);
         }
         self.view().look_up(at, |found| read_or_defer(found, key, part))

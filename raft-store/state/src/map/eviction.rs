@@ -27,8 +27,7 @@ pub struct EvictionCandidate {
     pub namespace: NamespaceId,
     /// The bytes that the entry takes, by the map's own accounting.
     pub bytes: u64,
-    /// When the entry expires, in ms of group time (the group's replicated clock), or `None` if it never
-    /// expires.
+    /// When the entry expires, or `None` if it never expires.
     pub expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.

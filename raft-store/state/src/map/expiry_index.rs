@@ -81,7 +81,7 @@ impl ExpiryIndex {
         self.len
     }
 
-    /// Returns the earliest expiry time, in ms of group time (the group's replicated clock).
+    /// Returns the earliest expiry time.
     pub(crate) fn next_expiry_time(&self) -> Option<GroupTime> {
         self.runs.front().map(|run| run.first.expiry_time_ms())
     }

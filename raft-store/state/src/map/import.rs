@@ -1,7 +1,6 @@
-//! Imports entries from a backup or another store. Their times are Unix times, which are converted to
-//! *group time*, the group's replicated clock. The group's version counter is first raised to the entries'
-//! versions, and each entry then gets a new one, so that a client that remembers an old version sees a
-//! change.
+//! Imports entries from a backup or another store. Their times are Unix times, which are converted to group
+//! time. The group's version counter is first raised to the entries' versions, and each entry then gets a new
+//! one, so that a client that remembers an old version sees a change.
 
 use std::borrow::Cow;
 

@@ -281,7 +281,7 @@ pub struct InvalidatedKeys {
 
 impl KeyView<'_> {
     /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before
-    /// `leases_before_ms`, in group time (the group's replicated clock), count as invalidated too.
+    /// `leases_before_ms`, in group time, count as invalidated too.
     pub fn invalidated_keys(
         &self,
         from: Position,

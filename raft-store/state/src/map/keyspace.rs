@@ -86,7 +86,7 @@ pub(super) enum Deletion {
 /// The replicated state of a keyspace besides its entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct MapHeader {
-    /// Group time, the group's replicated clock: the largest leader time of all applied entries, ms.
+    /// The largest leader time of all applied entries.
     pub(crate) time_ms: GroupTime,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep
     /// its distance from group time constant unless their wall clock jumps, so Unix times convert to group
@@ -100,9 +100,8 @@ pub(crate) struct MapHeader {
     pub(crate) evicted_total: u64,
     /// An *idempotency record* stores the result of a request for its retries, and such a request may state
     /// until when it is valid (`valid_until_ms`). This is the latest such time among the records that have
-    /// expired and been removed, in ms of cluster time (the clock of the group that stores the cluster's
-    /// metadata). A request without a record whose validity ends no later may be a duplicate of one that
-    /// was executed.
+    /// expired and been removed, in cluster time. A request without a record whose validity ends no later may
+    /// be a duplicate of one that was executed.
     pub(crate) expired_requests_until_ms: ClusterTime,
     /// The epoch of `owned`, which increases whenever the group's slots change; 0 before the first
     /// assignment.

@@ -40,7 +40,6 @@ pub(crate) struct Leaf {
 pub(crate) struct NewEntry<'a> {
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
-    /// In ms of group time, the group's replicated clock.
     pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock.
     pub(crate) is_lock: bool,

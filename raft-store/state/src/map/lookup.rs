@@ -20,9 +20,8 @@ use super::{
 };
 use crate::command::Condition;
 
-/// A read-only view of the keys as clients see them, as of group time (the replicated clock that log
-/// entries advance). An entry's visibility depends on the keyspace, on transaction locks and on
-/// invalidations by prefix or tag.
+/// A read-only view of the keys as clients see them, as of group time. An entry's visibility depends on the
+/// keyspace, on transaction locks and on invalidations by prefix or tag.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyView<'a> {
     pub(super) keyspace: &'a Keyspace,

@@ -1,9 +1,9 @@
 //! The TTL map: the state machine of one Raft group.
 //!
-//! Entries are stored in copy-on-write tables, one per slot, so [`TtlMap::freeze`] is a cheap clone and
-//! later writes copy only the slots they touch. Expiry depends only on *group time*, the group's replicated
-//! clock, which advances only through applied log entries. A key whose expiry time is at or before group
-//! time is invisible, even if it has not been removed yet.
+//! Entries are stored in copy-on-write tables, one per slot, so [`TtlMap::freeze`] is a cheap clone and later
+//! writes copy only the slots they touch. Expiry depends only on group time, which advances only through
+//! applied log entries. A key whose expiry time is at or before group time is invisible, even if it has not
+//! been removed yet.
 //!
 //! ```text
 //! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, namespaces
@@ -163,8 +163,7 @@ impl TtlMap {
         Self::default()
     }
 
-    /// Creates an empty map that owns every slot, as does the map of the meta group, which stores the
-    /// cluster's metadata.
+    /// Creates an empty map that owns every slot, as does the map of the meta group.
     pub fn owning_all() -> Self {
         let header = MapHeader::owning(SlotSet::all());
         Self { keyspace: Keyspace::new(header, Slots::default(), ExpiryIndex::default()), ..Self::default() }

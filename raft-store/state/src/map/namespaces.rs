@@ -1,10 +1,10 @@
 //! A group's own copy of the namespaces (`docs/design/metadata.md`). A namespace is a separate keyspace
 //! with its own settings, like a Redis database.
 //!
-//! The meta group, which stores the cluster's metadata, numbers the changes of namespaces, and each number
-//! is called an *epoch*. A data group receives the changed table through its own log, so all its replicas
-//! switch at the same log entry. The group compares its epochs with those of each request, to detect that
-//! it or the sender is out of date. A region of TiKV uses its epoch in the same way.
+//! The meta group numbers the changes of namespaces, and each number is called an *epoch*. A data group
+//! receives the changed table through its own log, so all its replicas switch at the same log entry. The
+//! group compares its epochs with those of each request, to detect that it or the sender is out of date. A
+//! region of TiKV uses its epoch in the same way.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
 //! The types that select what a read returns and carry its result, and their wire encoding.
 //!
-//! An entry's times are in *group time*: the replicated clock of its group, which advances with the log and
-//! alone determines expiry.
+//! An entry's times are in group time.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};

@@ -21,8 +21,8 @@
 //! The encoding is canonical: varints have their shortest form, and nothing is written that a flag can
 //! express. [`Record::read`] rejects anything else, so the records in a page are known to be valid.
 //!
-//! A *page* is the byte buffer in which a leaf of a slot's B⁺-tree stores its records. *Group time* is the
-//! group's replicated clock, and *tags* are labels by which clients invalidate many keys at once.
+//! A *page* is the byte buffer in which a leaf of a slot's B⁺-tree stores its records. *Tags* are labels by
+//! which clients invalidate many keys at once.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, put_varint};

@@ -83,8 +83,7 @@ impl TtlMap {
         apply_run(&mut self.keyspace, run);
     }
 
-    /// Returns the earliest group time (the group's replicated clock) at which a log entry would remove an
-    /// expired key.
+    /// Returns the earliest group time at which a log entry would remove an expired key.
     fn first_expiry(&self) -> GroupTime {
         self.next_expiry_time().unwrap_or(GroupTime::MAX)
     }

@@ -135,8 +135,8 @@ impl Position {
 }
 
 impl<'a> KeyView<'a> {
-    /// Returns the next page of a scan, without the keys that have expired by the group's replicated clock.
-    /// Returns `None` if the group does not own all of its slots.
+    /// Returns the next page of a scan, without the keys that have expired in group time. Returns `None` if
+    /// the group does not own all of its slots.
     pub fn scan(&self, request: &ScanRequest) -> Option<KeyPage> {
         if !self.owns(&request.slots) {
             return None;

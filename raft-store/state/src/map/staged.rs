@@ -5,8 +5,8 @@
 //! transfer fails, its sender aborts it, which drops the chunks. If the sender cannot, the leader aborts
 //! the transfer after [`STAGED_VALUE_TTL_MS`] without progress.
 //!
-//! Times are in *group time*, the group's replicated clock. A transfer has the same type of ID as a
-//! transaction. `mutant!` marks a deliberate bug that tests must detect; normal builds do not contain it.
+//! Times are in group time. A transfer has the same type of ID as a transaction. `mutant!` marks a deliberate
+//! bug that tests must detect; normal builds do not contain it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

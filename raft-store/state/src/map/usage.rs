@@ -31,10 +31,9 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
-    /// The sum of the entries' expiry times, in ms of group time (the group's replicated clock). The expiry
-    /// time of an idempotency record, which is the stored reply to a request that may be retried, counts
-    /// once for each byte of the record. When the budget for records is full, the group can then compute
-    /// when enough bytes will have expired.
+    /// The sum of the entries' expiry times, in ms of group time. The expiry time of an idempotency record,
+    /// which is the stored reply to a request that may be retried, counts once for each byte of the record.
+    /// When the budget for records is full, the group can then compute when enough bytes will have expired.
     pub expiry_time_sum_ms: u128,
 }
 

@@ -20,7 +20,7 @@ pub struct RdbKey {
     pub key: Bytes,
     /// The key's decoded value.
     pub value: RdbValue,
-    /// The key's expiry time, in Unix milliseconds.
+    /// The key's expiry time.
     pub expiry_time_ms: Option<UnixTime>,
 }
 

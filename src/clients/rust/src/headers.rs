@@ -8,7 +8,7 @@ use hyper::header::{HeaderMap, HeaderName};
 pub(crate) const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The header with the id of the node's cluster. In a request, it makes a node of another cluster refuse.
 pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-quorate-cluster-id");
-/// The response header with the cluster time, which is the cluster's replicated clock.
+/// The response header with the cluster time.
 pub(crate) const CLUSTER_TIME: HeaderName = HeaderName::from_static("x-quorate-cluster-time-ms");
 /// The header with a lock's name and fencing token. The write succeeds only while the lock has that token.
 pub(crate) const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");

@@ -140,8 +140,8 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     endpoints: Endpoints,
-    /// The client's estimate of the cluster's replicated clock, taken from response headers. A write with an
-    /// idempotency key uses this clock to state how long it is valid.
+    /// The client's estimate of the cluster time, taken from response headers. A write with an idempotency
+    /// key uses this clock to state how long it is valid.
     clock: ClusterClock,
     /// The limit on hedges.
     budget: HedgeBudget,

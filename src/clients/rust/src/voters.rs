@@ -46,7 +46,7 @@ struct OperationError {
 }
 
 impl Client {
-    /// Returns the members of a group. Group 0 is the meta group, which stores the cluster metadata.
+    /// Returns the members of a group. Group 0 is the meta group.
     ///
     /// # Errors
     /// As for [`Self::get`], and [`ProblemType::UnknownGroup`].

@@ -1,5 +1,5 @@
-//! Scheduled backups. The leader of the meta group, which stores the cluster metadata, takes them. The
-//! schedule is part of that metadata, so every node uses the same destination.
+//! Scheduled backups. The leader of the meta group takes them. The schedule is part of that metadata, so
+//! every node uses the same destination.
 
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl Backups {
         let all = destination.list().await.unwrap_or_default();
 
         // The backup is incremental if an intact full backup is at most `full_every_ms` old. Ages are
-        // measured on the meta group's replicated clock.
+        // measured in the meta group's time.
         let base_since_ms = self.storage.time_of(META_GROUP).minus_ms(schedule.full_every_ms);
         let since = destination.base_for_increment(all, &cluster_id, base_since_ms).await;
         let since = match since {

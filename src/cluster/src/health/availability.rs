@@ -124,10 +124,9 @@ impl Availability {
         self.latest.lock().has_peer_with_space
     }
 
-    /// Returns whether a node responds and stores entries. This is judged by its replica of the meta group
-    /// (the group with the cluster metadata), which every node has and which shares the write-ahead log
-    /// with the other replicas. A replica of a data group is no evidence, because it may lag for hours only
-    /// because it is large.
+    /// Returns whether a node responds and stores entries. This is judged by its replica of the meta group,
+    /// which every node has and which shares the write-ahead log with the other replicas. A replica of a data
+    /// group is no evidence, because it may lag for hours only because it is large.
     pub(crate) fn is_working(&self, node: NodeId) -> bool {
         let lagging_for = self.latest.lock().lagging.get(&(META_GROUP, node)).copied();
         self.storage.is_alive(node) && lagging_for < Some(LAG_FAILED_AFTER)

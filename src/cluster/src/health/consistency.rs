@@ -76,8 +76,7 @@ impl ConsistencyChecks {
         Ok(operation)
     }
 
-    /// Background task that checks all groups every `verify-interval`, while this node leads the meta
-    /// group, which stores the cluster metadata.
+    /// Background task that checks all groups every `verify-interval`, while this node leads the meta group.
     pub(crate) async fn run(self: Arc<Self>) {
         let storage = self.node.storage();
         let started_ms = wall_ms();

@@ -305,8 +305,7 @@ impl Facts {
         self.0.insert(began.clone(), Fact { kind, reporter, began: Some(began), ended });
     }
 
-    /// Adds a fact of the cluster metadata. The leader of the meta group, which stores that metadata,
-    /// reports it.
+    /// Adds a fact of the cluster metadata. The leader of the meta group reports it.
     fn add_keyed(&mut self, kind: &'static str, key: String, began: Option<String>, ended: Option<String>) {
         self.0.insert(key, Fact { kind, reporter: Reporter::Leader(META_GROUP), began, ended });
     }

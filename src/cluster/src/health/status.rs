@@ -700,7 +700,7 @@ pub struct Topology {
 pub struct PeerHealth {
     /// The state of the node.
     pub state: PeerState,
-    /// When this node last received anything from the peer, as Unix time in ms, or 0 if never.
+    /// When this node last received anything from the peer, or 0 if never.
     pub contact_ms: UnixTime,
 }
 

@@ -7,8 +7,7 @@
 //! the slots until the destination has the last changes.
 //!
 //! The step is a transaction of the two groups, which the destination decides by applying `AcquireSlots`.
-//! Expiry times are converted to the destination's clock, because each group has its own replicated clock,
-//! its *group time*.
+//! Expiry times are converted to the destination's clock, because each group has its own time.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ struct Destination<'a> {
     id: TxnId,
     /// How far the destination's clock is ahead of the source's, in ms.
     ahead_ms: i64,
-    /// A group time that the destination has reached, in ms.
+    /// A group time that the destination has reached.
     time_ms: GroupTime,
     sent: SentCollections,
 }

@@ -1,7 +1,7 @@
-//! Placement of the voters of the meta group, which stores the cluster metadata. Every node has a replica
-//! of the meta group, so only the voter role moves. The choice depends on each node's `NodeTrust`: a
-//! *stable* node has been up for a while and has free capacity, a *lost* one has been down for long or is
-//! being drained, and a *replaced* one has lost its data and joined again under a new id.
+//! Placement of the voters of the meta group. Every node has a replica of the meta group, so only the voter
+//! role moves. The choice depends on each node's `NodeTrust`: a *stable* node has been up for a while and has
+//! free capacity, a *lost* one has been down for long or is being drained, and a *replaced* one has lost its
+//! data and joined again under a new id.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

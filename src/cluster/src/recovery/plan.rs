@@ -53,7 +53,7 @@ pub struct GroupPlan {
     /// The last index of that replica's log. `None` if no replica has survived, so that the group restarts
     /// empty.
     pub last_index: Option<u64>,
-    /// When its last commands were proposed, in ms since the Unix epoch, if that is known.
+    /// When its last commands were proposed, if that is known.
     pub written_ms: Option<UnixTime>,
     /// The slots that continue from a surviving copy and lose the group's later writes, as ranges.
     pub rolled_back_slots: Vec<SlotSpan>,

@@ -44,7 +44,7 @@ pub struct SurvivorReport {
 pub(super) struct ReplicaReport {
     /// The id of the replica's last entry.
     pub(super) last: LogFloor,
-    /// When the last commands were proposed, in ms since the Unix epoch.
+    /// When the last commands were proposed.
     pub(super) written_ms: Option<UnixTime>,
     /// One set, or two during joint consensus.
     pub(super) voters: Vec<BTreeSet<NodeId>>,

@@ -62,7 +62,7 @@ impl BloomFilter {
 #[derive(Debug)]
 struct NamespaceReads {
     idle_ms: u64,
-    /// The group time since which all reads have been recorded, in ms.
+    /// The group time since which all reads have been recorded.
     since_ms: GroupTime,
     /// When the newest filter was started.
     rotated_ms: GroupTime,

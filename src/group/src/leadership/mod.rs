@@ -87,7 +87,7 @@ impl Leadership {
         self.current().is_ok()
     }
 
-    /// Returns the leader's clock as this replica estimates it, in ms.
+    /// Returns the leader's clock as this replica estimates it.
     pub(crate) fn now_ms(&self) -> GroupTime {
         self.applied.clock.now_ms()
     }

@@ -107,8 +107,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns a tick: a batch without commands, which only advances group time (the replicated clock by
-    /// which keys expire).
+    /// Returns a tick: a batch without commands, which only advances group time.
     pub(crate) fn tick() -> Self {
         Self::encoded(Bytes::new(), 0)
     }

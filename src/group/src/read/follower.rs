@@ -38,7 +38,7 @@ pub struct ReadIndex {
     node_id: NodeId,
     /// The index of the entry.
     pub index: u64,
-    /// The leader's clock when it responded, in ms.
+    /// The leader's clock when it responded.
     pub time_ms: GroupTime,
 }
 

@@ -58,8 +58,8 @@ pub enum ReadIndexError {
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
-    /// The read needs a tick (an empty entry that advances group time, the replicated clock by which keys
-    /// expire), and too many writes are already waiting.
+    /// The read needs a tick (an empty entry that advances group time), and too many writes are already
+    /// waiting.
     #[error("too many requests are waiting in the group's proposal queue; retry later")]
     QueueFull,
 }

@@ -2,12 +2,10 @@
 //!
 //! Each result is a consistent view of the map; two results are not consistent with each other.
 //!
-//! A linearizable read may have to wait for two things. A key is *undecided* while a cross-group
-//! transaction has prepared a write to it (a write intent). A key is *due* if its expiry time has passed by
-//! the leader's clock, but no log entry has advanced group time that far yet. The leader then proposes a
-//! *tick*, an entry without commands.
-//! *Group time* is the group's replicated clock, which advances only with log entries and alone expires
-//! keys.
+//! A linearizable read may have to wait for two things. A key is *undecided* while a cross-group transaction
+//! has prepared a write to it (a write intent). A key is *due* if its expiry time has passed by the leader's
+//! clock, but no log entry has advanced group time that far yet. The leader then proposes a *tick*, an entry
+//! without commands.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +86,7 @@ pub struct ReadEpochs {
 /// The result of a query, and the state it was read from. The time and both revisions are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResult {
-    /// The group time, in ms.
+    /// The group time.
     pub time_ms: GroupTime,
     /// The position of the state in the group's history: the value of the counter that numbers its writes.
     pub revision: Revision,

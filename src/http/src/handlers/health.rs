@@ -61,9 +61,8 @@ async fn readyz(State(app): State<AppState>, Admitted { caller, query, .. }: Adm
         (_, Ok(())) => readiness(verbose, &app.node.status().ready()),
     };
 
-    // These headers give the cluster id, and the cluster time (the replicated clock from which a client
-    // computes how long a retried write is valid). A node that is not ready may still serve some keys, so
-    // its response has them too.
+    // These headers give the cluster id, and the cluster time. A node that is not ready may still serve some
+    // keys, so its response has them too.
     let mut response = readiness.into_response();
     cluster_id::add(&app.node, &mut response);
     crate::idempotency::add_cluster_time(&app.node, &mut response);

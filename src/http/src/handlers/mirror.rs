@@ -49,7 +49,7 @@ struct StatesRequest {
 }
 
 /// A key, and the time and version of its deletion if the mirror has seen one in the source's change feed.
-/// The time is in group time, the replicated clock of the key's group.
+/// The time is in group time.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RequestedKey {

@@ -66,7 +66,7 @@ struct TxnResponse {
     /// Whether all comparisons were true, so that `then` was executed.
     succeeded: bool,
     group: quorate_primitives::GroupId,
-    /// The time of the transaction on the group's replicated clock.
+    /// The time of the transaction.
     time_ms: GroupTime,
     results: Vec<Box<RawValue>>,
 }

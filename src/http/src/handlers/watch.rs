@@ -56,7 +56,7 @@ struct ChangedKey<'a> {
     /// The key's version, unless the event's entry details already include it.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
-    /// The time of the change on the replicated clock of the key's group.
+    /// The time of the change in the key's group.
     time_ms: GroupTime,
     /// Whether the value was left out because of its size.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -49,8 +49,7 @@ pub(crate) struct EntryRow<'a> {
 }
 
 impl<'a> EntryDetails<'a> {
-    /// `time_ms` is the time of the read on the group's replicated clock, from which the remaining TTL is
-    /// computed.
+    /// `time_ms` is the time of the read, from which the remaining TTL is computed.
     pub(crate) fn new(entry: &'a Entry, time_ms: GroupTime) -> Self {
         let value = ValueView::new(&entry.value, &entry.content);
         Self {

@@ -41,8 +41,7 @@ pub(crate) struct NamespacedKey {
     pub(crate) key: Key,
 }
 
-/// Response metadata: the group that served the request, its group time (the replicated clock in which keys
-/// expire), and the consistency level.
+/// Response metadata: the group that served the request, its group time, and the consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct ResponseMeta {
     group: GroupId,

@@ -1,5 +1,4 @@
-//! The response headers of the API, as the OpenAPI document describes them. *Group time* is the replicated
-//! clock of a Raft group. *Cluster time* is that of the meta group, which stores the cluster metadata.
+//! The response headers of the API, as the OpenAPI document describes them.
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
 /// A response header.

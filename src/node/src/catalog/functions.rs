@@ -1,5 +1,5 @@
-//! The Redis function libraries of the cluster. They are one key of the meta group (the Raft group that
-//! stores the cluster metadata), so every change is atomic.
+//! The Redis function libraries of the cluster. They are one key of the meta group, so every change is
+//! atomic.
 //!
 //! A node keeps a decoded copy, and uses it only after a linearizable read has confirmed its version. That
 //! read transfers no code, and concurrent readers share its read index.

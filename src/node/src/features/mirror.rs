@@ -48,8 +48,8 @@ pub const CURSORS: &str = "mirrors";
 /// The rank that orders a mirrored key's states across clusters, for last-write-wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StateRank {
-    /// The time of the write by its group's replicated clock (*group time*), in ms. If it replaced a state
-    /// from another cluster, it is at least one greater than that state's.
+    /// The time of the write in its group. If it replaced a state from another cluster, it is at least one
+    /// greater than that state's.
     pub time_ms: GroupTime,
     /// The id of the originating cluster, which breaks ties.
     pub cluster: Bytes,
@@ -60,8 +60,8 @@ pub struct StateRank {
 /// The state of a key, as sent to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirroredState {
-    /// The key has this entry. The number is the group time at which the entry was read, in ms, to which
-    /// its expiry times are relative.
+    /// The key has this entry. The last field is the group time at which the entry was read, to which its expiry
+    /// times are relative.
     Entry(StateRank, Entry, GroupTime),
     /// The key was deleted. The source cluster's values up to the given version are obsolete.
     Deleted(StateRank, u64),
@@ -80,7 +80,7 @@ impl MirroredState {
 /// A deletion reported by the change feed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDeletion {
-    /// The group time of the deletion, in ms.
+    /// The group time of the deletion.
     pub time_ms: GroupTime,
     /// The group's version at the deletion.
     pub version: u64,
@@ -233,8 +233,8 @@ pub struct Mirror<'a> {
 }
 
 impl Mirror<'_> {
-    /// Returns the time of each data group, in ms, by which its writes are ranked. A group that does not
-    /// respond in time is left out.
+    /// Returns the time of each data group, by which its writes are ranked. A group that does not respond in
+    /// time is left out.
     pub async fn group_times(&self) -> Vec<GroupTime> {
         let requests = self.node.requests();
         let Some(metadata) = requests.router.metadata() else { return Vec::new() };

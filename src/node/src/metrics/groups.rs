@@ -1,5 +1,5 @@
 //! The metrics of this node's groups: their state and, for groups led here, the progress of the other
-//! replicas. *Group time* is a group's replicated clock, which determines when its keys expire.
+//! replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ pub struct Reader {
     /// The newest value of each group's change counter that this node has seen, for reads in several
     /// groups.
     pub(crate) revisions: KnownRevisions,
-    /// The latest time of each group's replicated clock that this node's transactions have seen.
+    /// The latest time of each group that this node's transactions have seen.
     pub(crate) group_times: GroupTimes,
 }
 

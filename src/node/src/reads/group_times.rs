@@ -1,6 +1,6 @@
-//! The latest *group time* (a group's replicated clock) that this node's transactions have seen in each
-//! group. A transaction needs a recent time of each participant before it prepares, and this cache saves a
-//! read. The times also show whether a local follower lags behind this node's transactions.
+//! The latest group time that this node's transactions have seen in each group. A transaction needs a recent
+//! time of each participant before it prepares, and this cache saves a read. The times also show whether a
+//! local follower lags behind this node's transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::time::GroupTime;
 use tokio::time::Instant;
 
-/// For each group, a group time in ms, and when this node learned it.
+/// For each group, a group time, and when this node learned it.
 #[derive(Debug, Default)]
 pub(crate) struct GroupTimes(Mutex<BTreeMap<GroupId, (GroupTime, Instant)>>);
 
@@ -22,7 +22,7 @@ impl GroupTimes {
         times.insert(group, (time_ms.max(known_ms), Instant::now()));
     }
 
-    /// Returns a time that the group has reached recently, in ms.
+    /// Returns a time that the group has reached recently.
     pub(crate) fn recent(&self, group: GroupId, age_max: Duration) -> Option<GroupTime> {
         let (time_ms, learned_at) = *self.0.lock().get(&group)?;
         (learned_at.elapsed() < age_max).then_some(time_ms)

@@ -3,9 +3,8 @@
 //! Each group is queried independently. A page or count is linearizable within a group, but different groups
 //! are read at slightly different times.
 //!
-//! A scan visits the keys in the order of their *positions*: by slot, and then by a hash of the key. A
-//! cursor is a position, encoded as a number. *Group time* is a group's replicated clock, which determines
-//! expiry.
+//! A scan visits the keys in the order of their *positions*: by slot, and then by a hash of the key. A cursor
+//! is a position, encoded as a number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,11 +63,11 @@ pub struct ScanPage {
     /// The keys, ordered by slot and hash. The entry is `None` if values were not requested, or if it did not
     /// fit into the page and must be read separately.
     pub found: Vec<(Key, Option<Entry>)>,
-    /// The group time at which each key was read, in ms. Remaining TTLs are relative to it.
+    /// The group time at which each key was read. Remaining TTLs are relative to it.
     pub times_ms: Vec<GroupTime>,
     /// The cursor of the next page, or 0 if there is none. A page may be empty although others follow.
     pub next: u64,
-    /// The earliest group time among the queried groups, in ms.
+    /// The earliest group time among the queried groups.
     pub time_ms: GroupTime,
     /// For `Local`: an upper bound on the age of the page, in ms, if one is known.
     pub staleness_ms: Option<u64>,

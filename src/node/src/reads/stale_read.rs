@@ -29,7 +29,7 @@ use crate::rpc::GroupResponse;
 /// decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Reached {
-    /// The time of the group's replicated clock.
+    /// The group time.
     time_ms: GroupTime,
     /// The value of the group's change counter.
     revision: Revision,

@@ -1,11 +1,10 @@
 //! The disk monitor: tracks free space and decides whether clients may write.
 //!
-//! Only a snapshot lets the log be purged, so the log must always leave enough free space for one. If the
-//! log reaches that limit, writes wait while the node takes the snapshot. That does not count as a
-//! [`Shortage`]. During a shortage, the leader rejects the client writes that its kind forbids
-//! (`disk-full`, not applied). Reads, Raft's own entries, metadata writes, purges and the entries that only
-//! advance group time (the replicated clock by which keys expire) always continue. Writes resume
-//! automatically at a higher threshold, so that a nearly full disk does not flap.
+//! Only a snapshot lets the log be purged, so the log must always leave enough free space for one. If the log
+//! reaches that limit, writes wait while the node takes the snapshot. That does not count as a [`Shortage`].
+//! During a shortage, the leader rejects the client writes that its kind forbids (`disk-full`, not applied).
+//! Reads, Raft's own entries, metadata writes, purges and the entries that only advance group time always
+//! continue. Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!

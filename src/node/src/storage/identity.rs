@@ -54,8 +54,7 @@ pub struct NodeIdentity {
     /// ended yet, in ms. After a restart, the node does not vote for that long.
     #[serde(default)]
     pub lease_ms: Option<u64>,
-    /// Whether the leader of the meta group, which stores the cluster metadata, has confirmed that the node
-    /// was removed from the cluster.
+    /// Whether the leader of the meta group has confirmed that the node was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
     /// For each group that this node has left, its *log floor*: the position at which its log ended when it

@@ -250,7 +250,7 @@ impl Storage {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
-    /// Returns the open replicas, except that of the meta group, which stores the cluster metadata.
+    /// Returns the open replicas, except that of the meta group.
     pub fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
@@ -307,8 +307,7 @@ impl Storage {
         self.failure.borrow().clone()
     }
 
-    /// Returns the group time (the group's replicated clock, by which keys expire) now, in ms, as this node
-    /// estimates it, or 0 if it has no replica of the group.
+    /// Returns the group time now, as this node estimates it, or 0 if it has no replica of the group.
     pub fn time_of(&self, group: GroupId) -> GroupTime {
         self.replicas.get(group).map_or(GroupTime::ZERO, |replica| replica.now_ms())
     }

@@ -45,8 +45,8 @@ pub enum SaveError {
 /// The state of this node's saves.
 #[derive(Debug, Clone, Copy)]
 pub struct SaveStatus {
-    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. If
-    /// dumps are configured, only requested saves count. At first it is the time at which the node started.
+    /// The Unix time by which every data group last had a new snapshot, requested or automatic. If dumps are
+    /// configured, only requested saves count. At first it is the time at which the node started.
     pub saved_ms: UnixTime,
     /// How long the current save has been running, if there is one.
     pub running_for: Option<Duration>,
@@ -149,9 +149,9 @@ impl Storage {
         SaveStatus { saved_ms, running_for, last_took, has_failed, count, changes, log_bytes }
     }
 
-    /// Returns the Unix time of the oldest snapshot, in ms, or 0 if a group has taken none. It is also 0 if
-    /// dumps are configured: automatic snapshots write no dump, so a backup job that waits for `LASTSAVE`
-    /// would copy the previous one.
+    /// Returns the Unix time of the oldest snapshot, or 0 if a group has taken none. It is also 0 if dumps
+    /// are configured: automatic snapshots write no dump, so a backup job that waits for `LASTSAVE` would
+    /// copy the previous one.
     fn oldest_snapshot_ms(&self) -> UnixTime {
         let times = self.data_groups().map(|group| self.snapshots.saved_ms(group.id()));
         times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(UnixTime::ZERO)

@@ -62,8 +62,7 @@ struct LastSnapshot {
     took: Duration,
     /// The smallest size of the group's map since the last snapshot, in bytes.
     map_bytes_min: u64,
-    /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node
-    /// started.
+    /// The Unix time at which the last snapshot was complete, or 0 if none was taken since the node started.
     saved_ms: UnixTime,
 }
 
@@ -129,7 +128,7 @@ impl Snapshots {
         taken.failures
     }
 
-    /// Returns the Unix time at which a group's last snapshot was complete, in ms, or 0 if it has taken none.
+    /// Returns the Unix time at which a group's last snapshot was complete, or 0 if it has taken none.
     pub(super) fn saved_ms(&self, group: GroupId) -> UnixTime {
         self.taken.lock().get(&group).map_or(UnixTime::ZERO, |taken| taken.saved_ms)
     }

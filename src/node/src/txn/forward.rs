@@ -35,9 +35,8 @@ use crate::routing::{record_forwarded, unknown, wait_deadline};
 use crate::rpc;
 
 impl Coordinator {
-    /// Returns the node whose rounds all requests should join: the leader of the meta group (which stores
-    /// the cluster metadata), because it reaches a majority. Without one, it is the first node that has not
-    /// failed.
+    /// Returns the node whose rounds all requests should join: the leader of the meta group, because it
+    /// reaches a majority. Without one, it is the first node that has not failed.
     pub fn round_node(&self) -> NodeId {
         let router = &self.router;
         let is_usable = |node: &NodeId| *node == router.id || !router.has_failed(*node);

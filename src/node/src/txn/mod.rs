@@ -293,8 +293,8 @@ impl Coordinator {
         Ok(shares)
     }
 
-    /// Returns a recent lower bound on a group's time (its replicated clock), in ms. Each prepare contains
-    /// this time, because a group rejects a prepare that is older than its records of aborts.
+    /// Returns a recent lower bound on a group's time. Each prepare contains this time, because a group
+    /// rejects a prepare that is older than its records of aborts.
     async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<GroupTime, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {

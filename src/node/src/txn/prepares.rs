@@ -71,8 +71,8 @@ impl PrepareCounts {
 pub(super) struct Prepares<'a> {
     coordinator: &'a Coordinator,
     id: TxnId,
-    /// A time that each participant's replicated clock had reached before the first prepare, in ms. A group
-    /// rejects a prepare whose time is too old, because its record of an abort may have expired since.
+    /// A time that each participant had reached before the first prepare. A group rejects a prepare whose
+    /// time is too old, because its record of an abort may have expired since.
     start_times: BTreeMap<GroupId, GroupTime>,
     locking: Locking,
     deadline: Deadline,

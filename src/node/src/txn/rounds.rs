@@ -211,9 +211,9 @@ impl Coordinator {
         }
     }
 
-    /// A transaction needs a recent time of each group's replicated clock before it prepares. While this
-    /// node runs the rounds, this task keeps the times of the groups without a local replica recent, so
-    /// that no write has to read one.
+    /// A transaction needs a recent time of each group before it prepares. While this node runs the rounds,
+    /// this task keeps the times of the groups without a local replica recent, so that no write has to read
+    /// one.
     async fn refresh_times(&self) {
         loop {
             sleep(ROUND_TIMES_CHECK_INTERVAL).await;

@@ -28,8 +28,8 @@ pub struct Context {
     pub databases: NamespaceId,
     /// The maximum size of a value after the command, in bytes.
     pub value_bytes_max: usize,
-    /// The wall clock when the command was read, as a Unix timestamp in ms. It does not decide whether
-    /// an absolute expiry time has passed, because the leader's clock may differ.
+    /// The wall clock when the command was read, as a Unix timestamp. It does not decide whether an absolute
+    /// expiry time has passed, because the leader's clock may differ.
     pub wall_ms: UnixTime,
     /// A random seed, new for each command.
     pub seed: u64,
@@ -171,7 +171,7 @@ impl Plan {
 pub struct ReadResult {
     /// The entry. `None` if the key is absent or expired.
     pub entry: Option<Entry>,
-    /// The group time (the group's replicated clock, by which keys expire) of the read, in ms.
+    /// The group time of the read.
     pub time_ms: GroupTime,
 }
 
@@ -180,7 +180,7 @@ pub struct ReadResult {
 pub struct Applied {
     /// The reply of the command.
     pub reply: Reply,
-    /// The group time when the command was applied, in ms.
+    /// The group time when the command was applied.
     pub time_ms: GroupTime,
 }
 

@@ -419,9 +419,9 @@ async fn publish(node: &ClusterNode, publication: Option<Publication>, pending: 
     }
 }
 
-/// Applies the transaction and delivers its messages. Returns the store's replies and the group time (the
-/// group's replicated clock, in ms), or as the error a single reply for the whole transaction. `None` means
-/// that the transaction is too costly for the log, and nothing has happened.
+/// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or as
+/// the error a single reply for the whole transaction. `None` means that the transaction is too costly for
+/// the log, and nothing has happened.
 async fn apply(
     call: &mut Call<'_>,
     txn: Txn,

@@ -1,6 +1,5 @@
-//! `quorate node`: lists, adds, drains and removes nodes, and reports whether one may stop. Group 0, the
-//! meta group, stores the cluster's metadata. Every node has a replica of it, so a drain empties a node
-//! only of the other groups.
+//! `quorate node`: lists, adds, drains and removes nodes, and reports whether one may stop. Group 0 is the
+//! meta group. Every node has a replica of it, so a drain empties a node only of the other groups.
 
 use std::time::Duration;
 

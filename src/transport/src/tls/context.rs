@@ -94,8 +94,7 @@ impl Security {
         }
     }
 
-    /// Returns the earliest expiry of the certificates in use and of the CAs that they depend on, in ms since
-    /// 1970.
+    /// Returns the earliest expiry of the certificates in use and of the CAs that they depend on.
     pub fn expires_ms(&self) -> Option<UnixTime> {
         let first_s = self.expiries.lock().iter().map(|(_, at_s)| *at_s).min()?;
         Some(UnixTime::from_ms(u64::try_from(first_s).unwrap_or(0).saturating_mul(1000)))

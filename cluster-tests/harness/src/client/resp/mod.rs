@@ -4,8 +4,7 @@
 //! not-a-number error of an increment, which is a definite result. A broken connection, a timeout and
 //! `UNKNOWN` are `unknown` (possibly applied). A read without a reply is `fail`, since it has no effect. On
 //! the cluster port, which speaks Redis Cluster, the client follows `MOVED`, which means that nothing was
-//! executed. This protocol carries no versions and no group times (the replicated clock by which keys
-//! expire).
+//! executed. This protocol carries no versions and no group times.
 
 mod lists;
 mod queues;

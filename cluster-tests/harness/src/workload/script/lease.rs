@@ -1,6 +1,5 @@
-//! The lease workload: locks are acquired if absent with a TTL, then renewed or released by version, or
-//! left to expire. The version is the fencing token. At any group time (the replicated clock of the key's
-//! group) a lock has at most one holder.
+//! The lease workload: locks are acquired if absent with a TTL, then renewed or released by version, or left
+//! to expire. The version is the fencing token. At any group time a lock has at most one holder.
 
 use quorate_checker::history::{Expect, Input, Operation, Output};
 

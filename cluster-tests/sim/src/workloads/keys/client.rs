@@ -190,8 +190,7 @@ impl Client {
 /// The prefix of the error from [`expired_value_error`].
 pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its expiry time";
 
-/// Checks that a read does not return a value whose expiry time is at or before the reported group time,
-/// which is the group's replicated clock.
+/// Checks that a read does not return a value whose expiry time is at or before the reported group time.
 fn expired_value_error(one: &OperationResult) -> Option<String> {
     let expiry_time = one.expiry_time?;
     let time_ms = one.time_ms?;

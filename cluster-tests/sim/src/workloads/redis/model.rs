@@ -21,7 +21,7 @@ pub(super) struct Rules {
     pub(super) has_faults: bool,
     /// Commands may be refused for lack of memory, and whatever has a TTL may be evicted.
     pub(super) is_full: bool,
-    /// The groups' replicated clocks may jump, which ends even long TTLs.
+    /// The groups' times may jump, which ends even long TTLs.
     pub(super) has_clock_jumps: bool,
 }
 

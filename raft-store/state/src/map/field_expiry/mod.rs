@@ -99,9 +99,9 @@ impl FieldIndex {
 }
 
 impl KeyView<'_> {
-    /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time (the
-    /// group's replicated clock), whichever is later. A `now_ms` of 0 thus means group time. Returns `None`
-    /// if the key's fields cannot expire now, because it is locked or its slot is not owned.
+    /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time,
+    /// whichever is later. A `now_ms` of 0 thus means group time. Returns `None` if the key's fields cannot
+    /// expire now, because it is locked or its slot is not owned.
     pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: GroupTime) -> Option<GroupTime> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.

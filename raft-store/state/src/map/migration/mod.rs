@@ -15,9 +15,8 @@
 //! the outcome (`resolve`). That query aborts the migration, and the source serves the slots again.
 //!
 //! Keys keep their versions, and the destination's counter continues above the source's, so versions that
-//! clients remember stay valid. Each group has its own replicated clock, its *group time*, so expiry times
-//! are converted to the destination's before they are sent. A group's *epoch* increases whenever its slots
-//! change.
+//! clients remember stay valid. Each group has its own time, so expiry times are converted to the
+//! destination's before they are sent. A group's *epoch* increases whenever its slots change.
 
 use std::sync::Arc;
 

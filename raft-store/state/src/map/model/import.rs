@@ -1,6 +1,6 @@
 //! Imports in the reference model, the simple reimplementation with which tests compare the map. Imported
-//! times are Unix times, and are converted to *group time*, the replicated clock in `time_ms`. Imported
-//! entries get new versions, above all their old ones.
+//! times are Unix times, and are converted to group time. Imported entries get new versions, above all their
+//! old ones.
 
 use quorate_primitives::time::GroupTime;
 

@@ -29,7 +29,7 @@ mod txn;
 
 #[derive(Debug, Clone)]
 pub(super) struct Model {
-    /// Group time: the replicated clock that log entries advance, by which keys expire.
+    /// The latest time in a log entry.
     pub(super) time_ms: GroupTime,
     /// The leader's Unix time in the log entry that last set `time_ms`.
     pub(super) wall_ms: UnixTime,

@@ -12,8 +12,8 @@
 //!
 //! The query goes to the group that the proposal was sent to, so sessions stay here when slots migrate.
 //!
-//! Times are in *group time*, the group's replicated clock. `mutant!` marks a deliberate bug that tests
-//! must detect; normal builds do not contain it.
+//! Times are in group time. `mutant!` marks a deliberate bug that tests must detect; normal builds do not
+//! contain it.
 
 use std::collections::BTreeMap;
 

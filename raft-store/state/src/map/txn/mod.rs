@@ -28,8 +28,8 @@
 //! A slot migration uses the same records. The source prepares, and the destination records the commit when
 //! it takes the slots.
 //!
-//! Times are in *group time*, the group's replicated clock. A *revision* is a value of the group's version
-//! counter. `mutant!` marks a deliberate bug that tests must detect; normal builds do not contain it.
+//! Times are in group time. A *revision* is a value of the group's version counter. `mutant!` marks a
+//! deliberate bug that tests must detect; normal builds do not contain it.
 
 mod codec;
 mod intents;
@@ -81,7 +81,7 @@ struct GroupTxns {
 struct PreparedTxn {
     /// The groups on which the transaction's outcome depends.
     participants: Vec<GroupId>,
-    /// The group time of the prepare, in ms.
+    /// The group time of the prepare.
     since_ms: GroupTime,
     /// Whether a resolver has found the transaction prepared here. The resolver may then commit it, so the
     /// coordinator may no longer abort it.
@@ -178,7 +178,7 @@ pub(super) struct KeyLock {
     is_hidden: bool,
     /// Whether the key was present when it was locked, which keeps it from expiring.
     pub(super) is_present: bool,
-    /// The group time at which the transaction was prepared, in ms.
+    /// The group time at which the transaction was prepared.
     since_ms: GroupTime,
 }
 

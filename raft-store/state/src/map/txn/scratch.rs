@@ -15,9 +15,8 @@
 //! A large collection may be added without its elements, and is then called *omitted*. The commands on it
 //! are only recorded, and are replayed at the commit.
 //!
-//! A *budget* limits the reply bytes of a command and counts its *work*, the stored bytes that it
-//! processes. *Group time* is a group's replicated clock. A *fill lease* is a client's exclusive right to
-//! fetch a missing key, and any write to the key revokes it.
+//! A *budget* limits the reply bytes of a command and counts its *work*, the stored bytes that it processes.
+//! A *fill lease* is a client's exclusive right to fetch a missing key, and any write to the key revokes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -201,7 +200,7 @@ impl DryRun {
         }
     }
 
-    /// Returns the dry run's frozen time, in ms.
+    /// Returns the dry run's frozen time.
     pub fn time_ms(&self) -> GroupTime {
         self.map.time_ms()
     }

@@ -75,7 +75,7 @@ pub struct ChangeRecord {
     /// changes of a cross-group commit have the same revision. Expiry and eviction do not advance the
     /// counter, so they have the revision of the change before them.
     pub revision: Revision,
-    /// The group time (the group's replicated clock) of the change, in ms.
+    /// The group time of the change.
     pub time_ms: GroupTime,
 }
 

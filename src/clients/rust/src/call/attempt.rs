@@ -19,8 +19,8 @@ pub(crate) enum Expect {
     Body,
     /// The body as a stream.
     Stream,
-    /// The cluster time, which is the cluster's replicated clock, from a header. A response that has it
-    /// counts as a success, whatever its status, unless it comes from another cluster.
+    /// The cluster time, from a header. A response that has it counts as a success, whatever its status,
+    /// unless it comes from another cluster.
     ClusterTime,
 }
 

@@ -76,9 +76,9 @@ pub(crate) struct Call<'a> {
     has_unknown_attempt: bool,
 }
 
-/// The idempotency key of a write, and the cluster time (the cluster's replicated clock) until which it is
-/// valid. All attempts send both as headers, so the cluster applies the write at most once. It refuses an
-/// attempt that arrives after that time, so it can then forget the key.
+/// The idempotency key of a write, and the cluster time until which it is valid. All attempts send both as
+/// headers, so the cluster applies the write at most once. It refuses an attempt that arrives after that
+/// time, so it can then forget the key.
 struct Identity {
     key: u128,
     /// `None` if the client has no estimate of the cluster time.

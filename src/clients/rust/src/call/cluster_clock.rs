@@ -1,6 +1,6 @@
-//! The client's estimate of the *cluster time*, the cluster's replicated clock. A write with an idempotency
-//! key states, in that time, until when the cluster may execute it. The estimate comes from a response
-//! header and the monotonic clock, so it does not depend on the client's wall clock.
+//! The client's estimate of the cluster time. A write with an idempotency key states, in that time, until
+//! when the cluster may execute it. The estimate comes from a response header and the monotonic clock, so it
+//! does not depend on the client's wall clock.
 
 use std::time::Duration;
 

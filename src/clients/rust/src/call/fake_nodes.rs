@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Client, ClientOptions, PeerClient, PeerError, ResponseBody, headers};
 
-/// The cluster time (the cluster's replicated clock) at which every test starts.
+/// The cluster time at which every test starts.
 pub(super) const START_MS: u64 = 1_000_000;
 
 /// A request that a node has received.

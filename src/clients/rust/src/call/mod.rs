@@ -65,8 +65,8 @@ impl Client {
     }
 
     /// Prepares a call. A write with an idempotency key states until when it may be executed, in cluster
-    /// time (the cluster's replicated clock). If the client has no estimate of that time yet, this first
-    /// requests it with a probe of `/readyz`.
+    /// time. If the client has no estimate of that time yet, this first requests it with a probe of
+    /// `/readyz`.
     pub(crate) async fn begin<'a>(
         &'a self,
         request: &'a ApiRequest,

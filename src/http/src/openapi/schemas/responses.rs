@@ -1,4 +1,4 @@
-//! JSON schemas of the responses to key operations. *Group time* is the replicated clock of a Raft group.
+//! JSON schemas of the responses to key operations.
 
 use serde_json::{Value, json};
 

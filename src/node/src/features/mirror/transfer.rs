@@ -152,8 +152,7 @@ impl ReceivedPart {
 #[derive(Debug, Default)]
 pub struct PartAssembler {
     value: ValueAssembler,
-    /// The entry without its value, and the time of its group's replicated clock (group time) at which it
-    /// was read, in ms.
+    /// The entry without its value, and the group time at which it was read.
     first: Option<(Entry, GroupTime)>,
 }
 

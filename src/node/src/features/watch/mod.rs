@@ -65,8 +65,7 @@ pub struct DeliveredChange {
     pub entry: Option<Box<Entry>>,
     /// Whether the entry was left out because its value is large. The watcher must read it.
     pub is_large: bool,
-    /// The time of the group's replicated clock at which the entry was read, in ms, or 0 if it was not
-    /// read.
+    /// The group time at which the entry was read, or 0 if it was not read.
     pub time_ms: GroupTime,
 }
 

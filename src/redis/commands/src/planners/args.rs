@@ -151,8 +151,7 @@ pub(super) fn read_metadata(
     read_part(key, ValuePart::Metadata, to_reply)
 }
 
-/// Plans a read of a part of one key. `to_reply` receives the entry, and the time of the read in ms of
-/// group time (the replicated clock of the key's group, on which expiry times are measured).
+/// Plans a read of a part of one key. `to_reply` receives the entry, and the time of the read in group time.
 pub(super) fn read_part(
     key: Key,
     part: ValuePart,

@@ -35,8 +35,8 @@ fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let key = key(context, name)?;
 
-    // The expiry times of hash fields are stored in group time (the replicated clock of the key's group),
-    // but the payload has Unix times. The second read gives the offset between the two.
+    // The expiry times of hash fields are stored in group time, but the payload has Unix times. The second
+    // read gives the offset between the two.
     let reads = [(key.clone(), ValuePart::Full), (key, ValuePart::UnixTime)].into_iter().collect();
     let builder = ReadReplyBuilder::new(|_, found| {
         let [full, others @ ..] = found else { return unexpected_reply() };

@@ -1,8 +1,8 @@
 //! Expiry times in command arguments: seconds or milliseconds, relative or as a Unix timestamp.
 //!
 //! A timestamp is not converted to a TTL here, because the clock of the node that receives a command may be
-//! wrong. The key's group converts it to group time (the group's replicated clock), in a way that lets it
-//! be read back exactly. The group also decides whether the time has passed, by its leader's wall clock.
+//! wrong. The key's group converts it to group time, in a way that lets it be read back exactly. The group
+//! also decides whether the time has passed, by its leader's wall clock.
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;

@@ -61,8 +61,7 @@ pub enum Property {
     WritesAnyKey,
     /// The command may write to another database than the selected one.
     WritesOtherDatabase,
-    /// The command may write to the meta group, the Raft group that stores the cluster's metadata, users
-    /// and loaded scripts.
+    /// The command may write to the meta group.
     WritesMetaGroup,
     /// The write may be acknowledged before it is applied, in a namespace (Redis database) whose
     /// replication mode is `async`.

@@ -72,8 +72,8 @@ fn plan_expiry_time(
         let Some(entry) = entry else { return Value::Int(ABSENT) };
         let Some(expiry_time) = entry.expiry_time else { return Value::Int(NEVER) };
 
-        // `expiry_time` and `time_ms`, the time of the read, are in group time (the replicated clock of the
-        // key's group). Reading `ValuePart::UnixTime` also gives the offset from that clock to Unix time.
+        // `expiry_time` and `time_ms`, the time of the read, are in group time. Reading `ValuePart::UnixTime`
+        // also gives the offset from that clock to Unix time.
         let ms = match origin {
             TimeOrigin::Now => Some(expiry_time.ms_since(time_ms)),
             TimeOrigin::UnixEpoch => {

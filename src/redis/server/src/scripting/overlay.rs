@@ -376,8 +376,8 @@ impl Overlay {
     /// from it. Otherwise this node's clock would decide whether a Unix expiry time has passed. Call this
     /// before any key is added.
     fn adopt_leader_clock(&mut self, group: GroupId) {
-        // If the group has no replica on this node, use the leader of the meta group (which stores the
-        // cluster's metadata) instead, because every node has that group's log.
+        // If the group has no replica on this node, use the leader of the meta group instead, because every
+        // node has that group's log.
         let replicas = &self.node.storage().replicas;
         let replica = replicas.get(group).or_else(|| replicas.get(META_GROUP));
         let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };

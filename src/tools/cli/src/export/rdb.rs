@@ -39,7 +39,7 @@ pub(super) struct RdbExport {
     writer: RdbWriter,
     selection: DatabaseSelection,
     names: BTreeMap<NamespaceId, String>,
-    /// When the backup was taken, in Unix ms. Hash fields that had expired by then are left out.
+    /// When the backup was taken. Hash fields that had expired by then are left out.
     taken_ms: UnixTime,
     /// The namespaces in which the backup had keys, whether they are selected or not.
     seen: BTreeSet<NamespaceId>,

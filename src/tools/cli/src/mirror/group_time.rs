@@ -1,4 +1,4 @@
-//! Warns if the group time (a group's replicated clock) of a mirrored cluster is far from the wall clock.
+//! Warns if the group time of a mirrored cluster is far from the wall clock.
 //!
 //! A mirror continuously copies keys from one cluster to another. It resolves conflicting writes by their
 //! group time, so the writes of a cluster whose group time is ahead win against later writes of the other

@@ -79,7 +79,7 @@ fn render(plan: &RecoveryPlan, now_ms: UnixTime) -> String {
     {
         let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.ms_since(at_ms) / 1000));
 
-        // Group 0 is the meta group, which stores the cluster's metadata and no user keys.
+        // Group 0 is the meta group, which stores no user keys.
         let contents = if *group == 0 { "changes to users, namespaces and settings" } else { "writes" };
         lines.push(match last_index {
             Some(index) => format!(

@@ -161,7 +161,7 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
         or_unknown(group.term, |term| term.to_string()),
         ids(&group.voters),
         ids(&group.learners),
-        // Group 0 is the meta group, which stores the cluster's metadata and owns no slots.
+        // Group 0 is the meta group, which owns no slots.
         if group.id == 0 { "meta".into() } else { group.slots.to_string() },
     ]
 }

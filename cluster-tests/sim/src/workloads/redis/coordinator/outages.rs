@@ -135,8 +135,8 @@ struct Outage {
     groups: Vec<GroupId>,
 }
 
-/// Returns the smallest outage that spares the coordinator and the quorum of the meta group, which stores
-/// the cluster metadata. `kills_leader` says whether an affected group loses its leader or keeps it.
+/// Returns the smallest outage that spares the coordinator and the quorum of the meta group. `kills_leader`
+/// says whether an affected group loses its leader or keeps it.
 fn choose_outage(bench: &mut Bench, kills_leader: bool) -> Result<Outage> {
     let coordinator = bench.coordinator()?;
     let mut nodes = bench.nodes();

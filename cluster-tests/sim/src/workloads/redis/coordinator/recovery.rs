@@ -121,8 +121,7 @@ fn series_of_scripts(bench: &mut Bench) -> Result {
     bench.finish("other keys beside a series of scripts", bystanders, REQUEST_TIMEOUT).map(drop)
 }
 
-/// Changes the coordinator, and then pauses it. The coordinator is the leader of the meta group, which
-/// stores the cluster metadata.
+/// Changes the coordinator, and then pauses it. The coordinator is the leader of the meta group.
 pub(super) fn coordinator_change(bench: &mut Bench) -> Result {
     let pipelines = start_hot_pipelines(bench);
     await_offered_rate(bench, &pipelines, "the start")?;

@@ -218,9 +218,8 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
     let builder = ReadReplyBuilder::new(move |_, found| {
         let Some((found, others)) = found.split_first_mut() else { return unexpected_reply() };
 
-        // The store's `hdeadlines` returns expiry times in group time (the replicated clock of the key's
-        // group). Adding the offset gives a Unix time if the second read was made, and otherwise the time
-        // that is left.
+        // The store's `hdeadlines` returns expiry times in group time. Adding the offset gives a Unix time if
+        // the second read was made, and otherwise the time that is left.
         let unix_offset_ms = others.first().and_then(|found| found.entry.as_ref()?.unix_offset_ms());
         let offset_ms = unix_offset_ms.unwrap_or(-found.time_ms.as_ms().cast_signed());
         let reply = match found.entry.take() {

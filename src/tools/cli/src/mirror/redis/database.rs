@@ -24,9 +24,8 @@ use crate::redis_commands::{replace_key, shown_key};
 /// The cursor with which `SCAN` starts and ends.
 const SCAN_START: &str = "0";
 
-/// The entry of each key and the group time at which it was read, or `None` if the key does not exist.
-/// Group time is the replicated clock of the key's group, in ms. Expiry times refer to it, so they are
-/// converted to the wall clock for Redis.
+/// The entry of each key and the group time at which it was read, or `None` if the key does not exist. Expiry
+/// times refer to it, so they are converted to the wall clock for Redis.
 type Entries = BTreeMap<Bytes, Option<(Entry, GroupTime)>>;
 
 /// A database that a mirror keeps equal to a namespace.
