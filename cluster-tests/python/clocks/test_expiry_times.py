@@ -1,4 +1,4 @@
-"""Checks that absolute expiry times, as in EXPIREAT, are judged by the wall clock of the group's leader.
+"""Checks that absolute expiry times, as in EXPIREAT, and the times of streams follow the leader's wall clock.
 
 The tests set the clocks of two nodes apart, and choose an expiry time between the two clocks. They send the command to
 the node that does not lead, so the key shows which clock was used: it has either expired or not.
@@ -172,3 +172,31 @@ def test_metric_shows_the_skew_also_in_an_idle_group(nodes):
         clocks[1].step(follower_s)
         skew = pytest.approx(follower_s - leader_s, abs=1)
         wait_until(f"the skew is {skew}", lambda: gauge(follower, "quorate_group_clock_skew_seconds") == skew)
+
+
+@pytest.mark.parametrize(
+    "execute", [directly, in_transaction, in_script, in_script_without_keys, in_script_in_transaction]
+)
+def test_streams_use_the_clock_of_the_leader(nodes, skewed, execute):
+    leader, follower, _ = nodes
+    key = next(KEYS)
+    call(leader.resp, "XGROUP", "CREATE", key, "group", "$", "MKSTREAM")
+    first = call(leader.resp, "XADD", key, "*", "job", 1)
+    call(leader.resp, "XREADGROUP", "GROUP", "group", "worker", "STREAMS", key, ">")
+    time.sleep(1.5)
+
+    def ms_of(entry_id):
+        return int((entry_id.decode() if isinstance(entry_id, bytes) else entry_id).split("-")[0])
+
+    with Connection(follower.resp) as connection:
+        (claimed,) = execute(connection, [["XAUTOCLAIM", key, "group", "thief", 20_000, 0, "JUSTID"]], key)
+        assert claimed[1] == []
+
+        (second,) = execute(connection, [["XADD", key, "*", "job", 2]], key)
+        assert 0 < ms_of(second) - ms_of(first) < 20_000
+        assert call(leader.resp, "XREVRANGE", key, "+", "-", "COUNT", 1)[0][0] == second
+
+        execute(connection, [["XREADGROUP", "GROUP", "group", "worker", "STREAMS", key, ">"]], key)
+        time.sleep(1.5)
+        (pending,) = execute(connection, [["XPENDING", key, "group", "IDLE", 500, "-", "+", 10]], key)
+        assert [500 <= idle_ms < 20_000 for _, _, idle_ms, _ in pending] == [True, True]

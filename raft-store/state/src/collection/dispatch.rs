@@ -38,7 +38,7 @@ pub struct CollectionCommand {
     pub name: &'static str,
     handler: Handler,
     work: Work,
-    /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
+    /// The last argument, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
     /// Whether the command sets or returns field expiry times. Those are in group time; see
     /// [`CollectionCall::at`].
@@ -60,7 +60,9 @@ pub struct CollectionCommand {
 pub enum ImplicitArgument {
     /// The seed for picking random elements.
     Seed,
-    /// The wall-clock time in milliseconds.
+    /// The leader's wall clock. The proposing node appends an empty argument, because its own clock may be
+    /// wrong, and the key's group fills in the time. A script's commands are logged with the time that the
+    /// script has used, so that they have the same effect when they are replayed.
     WallClock,
 }
 
@@ -282,14 +284,34 @@ impl CollectionCall {
         }
     }
 
-    /// Returns the call to execute at group time `now_ms` and Unix time `wall_ms`. A write that needs the
-    /// times gets both in its last argument.
+    /// Returns the call to execute at `now_ms` and `wall_ms`. A write of field expiry times gets both times in
+    /// its last argument, and a stream command gets `wall_ms`.
     pub(crate) fn at(&self, now_ms: GroupTime, wall_ms: UnixTime) -> Cow<'_, Self> {
-        let mut call = Cow::Borrowed(self);
+        let mut call = self.at_unix_time(wall_ms);
         if self.command.uses_group_time && self.command.is_write() {
             call.to_mut()
                 .arguments
                 .push([now_ms.as_ms().to_le_bytes(), wall_ms.as_ms().to_le_bytes()].concat().into());
+        }
+        call
+    }
+
+    /// Returns whether the call's [`ImplicitArgument::WallClock`] has not been filled in yet.
+    #[inline]
+    pub(crate) fn needs_unix_time(&self) -> bool {
+        self.command.implicit_argument == Some(ImplicitArgument::WallClock)
+            && self.arguments.last().is_some_and(Bytes::is_empty)
+    }
+
+    /// Returns the call with `wall_ms` as its [`ImplicitArgument::WallClock`], unless it has a time already or
+    /// takes none.
+    #[inline]
+    pub fn at_unix_time(&self, wall_ms: UnixTime) -> Cow<'_, Self> {
+        let mut call = Cow::Borrowed(self);
+        if self.needs_unix_time()
+            && let Some(time) = call.to_mut().arguments.last_mut()
+        {
+            *time = Bytes::copy_from_slice(&wall_ms.as_ms().to_le_bytes());
         }
         call
     }

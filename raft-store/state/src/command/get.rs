@@ -44,7 +44,7 @@ impl ReplicatedCommand for Get {
         let Some(found) = map.admit(KeyLocation::of(&self.key), Condition::None)? else {
             return Ok(Reply::Found(None));
         };
-        let entry = found.to_part(&self.part, &mut budget);
+        let entry = found.to_part(&self.part.at_unix_time(map.wall_ms()), &mut budget);
         let entry = map.complete_part(entry, &self.part);
         map.budget = budget;
         // Charge only the reads that return a value. A collection command has already charged its own

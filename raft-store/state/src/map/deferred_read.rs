@@ -7,13 +7,14 @@
 //!
 //! Commands in the log never defer their reads, so deferring does not affect the replicated state.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 
 use bytes::Bytes;
 use quorate_primitives::NodeId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
+use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use super::lookup::{PREFETCH_BATCH, PREFETCH_MAP_BYTES_MIN, PREFETCH_MIN};
@@ -36,6 +37,8 @@ pub enum DeferredRead {
     /// The collection has stayed on another node, from which the reply must be fetched piece by piece. The
     /// entry has no elements.
     Remote(ViewHandle),
+    /// Like `Call`, for a command that needs the leader's wall clock, which showed this time.
+    CallAt(UnixTime),
 }
 
 /// Identifies a frozen view (a point-in-time copy) from which a node serves the pieces of a range read.
@@ -91,11 +94,17 @@ impl TtlMap {
     /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the
     /// entry to [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
     pub fn get_or_defer(&self, key: &Key, part: &ValuePart) -> Lookup {
-        self.get_or_defer_at(KeyLocation::of(key), key, part)
+        self.get_or_defer_at(KeyLocation::of(key), key, part, || self.time_ms())
     }
 
     #[inline(always)]
-    fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
+    fn get_or_defer_at(
+        &self,
+        at: KeyLocation<'_>,
+        key: &Key,
+        part: &ValuePart,
+        clock: impl Fn() -> GroupTime,
+    ) -> Lookup {
         // A speculative read returns the small value that a prepared transaction is about to write (its
         // *intent*). The reader's own commit later checks the version.
         if matches!(part, ValuePart::Speculative)
@@ -109,6 +118,13 @@ impl TtlMap {
             // never heavy.
             return self.get_part(key, part);
         }
+        if let ValuePart::Call(call) = part
+            && call.needs_unix_time()
+        {
+            // The wall clock in the log is that of the last entry, which is old in an idle group.
+            let wall_ms = self.wall_ms().plus_ms(clock().ms_since(self.time_ms()));
+            return self.view().look_up(at, |found| read_or_defer_at(found, key, part, wall_ms));
+        }
         self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 
@@ -117,11 +133,14 @@ impl TtlMap {
     ///
     /// Stops early when `on_result` returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the
     /// results exceed `bytes_max`. At least one read is always executed.
+    ///
+    /// `clock` returns the leader's current time, from which the stream commands compute idle times.
     #[inline]
     pub fn get_many<R: KeyRead>(
         &self,
         reads: &[R],
         bytes_max: usize,
+        clock: impl Fn() -> GroupTime,
         mut on_result: impl FnMut(&R, &mut Lookup, Position) -> bool,
     ) {
         let mut bytes = 0;
@@ -143,7 +162,7 @@ impl TtlMap {
                 .copied()
                 .flatten()
                 .unwrap_or_else(|| KeyLocation::of(key));
-            let mut found = self.get_or_defer_at(at, key, part);
+            let mut found = self.get_or_defer_at(at, key, part, &clock);
 
             if let Lookup::Hit(entry) = &found {
                 bytes += entry.unshared_bytes();
@@ -202,7 +221,25 @@ fn read_or_defer(found: &FoundRecord<'_>, key: &Key, part: &ValuePart) -> Entry 
     found.to_part(part, &mut ReplyBudget::default())
 }
 
+/// Like [`read_or_defer`], for a command that needs the leader's wall clock. If the command is deferred, the
+/// entry carries that time to the reader.
+fn read_or_defer_at(found: &FoundRecord<'_>, key: &Key, part: &ValuePart, wall_ms: UnixTime) -> Entry {
+    let mut entry = read_or_defer(found, key, &part.at_unix_time(wall_ms));
+    if entry.deferred() == Some(DeferredRead::Call) {
+        entry.value = DeferredRead::CallAt(wall_ms).encode();
+    }
+    entry
+}
+
 impl Entry {
+    /// Returns `call` with the time at which the entry was read, if the call needs one.
+    fn deferred_call<'c>(&self, call: &'c CollectionCall) -> Cow<'c, CollectionCall> {
+        match self.deferred() {
+            Some(DeferredRead::CallAt(wall_ms)) => call.at_unix_time(wall_ms),
+            _ => Cow::Borrowed(call),
+        }
+    }
+
     fn is_deferred(&self) -> bool {
         matches!(self.content, Content::Collection(_)) && self.value.first() == Some(&DEFERRED)
     }
@@ -219,8 +256,12 @@ impl Entry {
     /// If the reply is corrupt or at another node.
     pub fn call_reply(self, call: &CollectionCall) -> Result<CollectionReply, DecodeError> {
         match (self.deferred(), &self.content) {
-            (Some(DeferredRead::Call | DeferredRead::Range(..)), Content::Collection(collection)) => {
-                let reply = call.execute_read(Some(collection), &mut ReplyBudget::default());
+            (
+                Some(DeferredRead::Call | DeferredRead::CallAt(_) | DeferredRead::Range(..)),
+                Content::Collection(collection),
+            ) => {
+                let reply =
+                    self.deferred_call(call).execute_read(Some(collection), &mut ReplyBudget::default());
                 Ok(reply.unwrap_or_else(CollectionReply::Rejected))
             }
             _ => CollectionReply::decode(self.value),
@@ -229,6 +270,7 @@ impl Entry {
 
     /// Replaces a deferred command with its encoded reply, and drops the collection's elements.
     pub fn execute_deferred(&mut self, call: &CollectionCall) {
+        let call = self.deferred_call(call);
         if self.is_deferred()
             && let Content::Collection(collection) = &mut self.content
         {
@@ -329,6 +371,38 @@ mod tests {
             panic!("no {name}")
         };
         entry
+    }
+
+    /// The last entry is at group time 1, and the leader's clock has advanced by 5 s since.
+    #[test]
+    fn idle_times_count_up_to_the_leaders_current_time() {
+        let mut map = filled();
+        write(&mut map, "small", "xadd 1-1 f v ");
+
+        for (name, is_deferred) in [("small", false), ("stream", true)] {
+            // The trailing space gives a call the empty argument for the time.
+            write(&mut map, name, "xgroup create g 0 ");
+            write(&mut map, name, "xgroup createconsumer g c ");
+            let consumers = call("xinfo consumers g ");
+            let reads = [(key(name), ValuePart::Call(consumers.clone()))];
+            let mut found = Lookup::Miss;
+            map.get_many(
+                &reads,
+                usize::MAX,
+                || GroupTime::from_ms(5_001),
+                |_, lookup, _| {
+                    found = lookup.clone();
+                    true
+                },
+            );
+
+            let Lookup::Hit(mut entry) = found else { panic!("no {name}") };
+            assert_eq!(entry.deferred().is_some(), is_deferred);
+            let reply = entry.clone().call_reply(&consumers).unwrap();
+            assert!(format!("{reply:?}").contains("Int(5000)"), "{reply:?}");
+            entry.execute_deferred(&consumers);
+            assert_eq!(entry.value, reply.encode());
+        }
     }
 
     fn join(whole: CollectionReply, piece: CollectionReply) -> CollectionReply {

@@ -274,7 +274,8 @@ impl TtlMap {
     /// Does the same as [`Self::get`], but returns only a part of the value.
     pub fn get_part(&self, key: &Key, part: &ValuePart) -> Lookup {
         let read = |found: &FoundRecord<'_>| {
-            self.complete_part(found.to_part(part, &mut ReplyBudget::default()), part)
+            let entry = found.to_part(&part.at_unix_time(self.wall_ms()), &mut ReplyBudget::default());
+            self.complete_part(entry, part)
         };
         self.view().look_up(KeyLocation::of(key), read)
     }

@@ -2,12 +2,14 @@
 //!
 //! An entry's times are in group time.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::PREVIEW_BYTES;
 use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
-use quorate_primitives::time::GroupTime;
+use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::IndexRange;
 use crate::chunk::Value;
@@ -51,6 +53,17 @@ pub enum ValuePart {
 }
 
 impl ValuePart {
+    /// Returns the part to read when the leader's wall clock shows `wall_ms`.
+    #[inline]
+    pub(crate) fn at_unix_time(&self, wall_ms: UnixTime) -> Cow<'_, Self> {
+        match self {
+            Self::Call(call) if call.needs_unix_time() => {
+                Cow::Owned(Self::Call(call.at_unix_time(wall_ms).into_owned()))
+            }
+            _ => Cow::Borrowed(self),
+        }
+    }
+
     /// Returns the bytes of `value` that this selector requests.
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {

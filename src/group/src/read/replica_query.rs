@@ -351,7 +351,8 @@ impl Reads {
         let recorder = self.read_recorder();
         let stats = &self.leadership.applied.key_stats;
         let now_s = stats.now_s();
-        map.get_many(reads, READ_RESPONSE_BYTES_MAX, |read, found, position| {
+        let clock = || self.leadership.now_ms();
+        map.get_many(reads, READ_RESPONSE_BYTES_MAX, clock, |read, found, position| {
             if matches!(found, Lookup::Hit(_)) && !matches!(read.part(), ValuePart::Preview) {
                 recorder.record(read.key().namespace(), position, map.version());
                 // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.

@@ -75,7 +75,7 @@ impl Views {
                 self.keep_view(found.group, key, selection, entry)?
             }
             Some(DeferredRead::Remote(view)) => view,
-            Some(DeferredRead::Call) | None => return Ok(None),
+            Some(DeferredRead::Call | DeferredRead::CallAt(_)) | None => return Ok(None),
         };
         let count = view.count;
         let view = self.view_reader(view.node, view.id);

@@ -38,8 +38,9 @@ use quorate_config::online::{self, Capacity, Overrides};
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_config::{Config, units};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
-use quorate_primitives::time::GroupTime;
+use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId, blocking};
+use quorate_runtime::clock;
 use quorate_transport::peer::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
 use saves::Saves;
@@ -48,7 +49,7 @@ use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 pub use transfer_charge::TransferCharge;
 
-use crate::limits::{HEAP_WAIT_MAX, HEAP_WAIT_POLL};
+use crate::limits::{CLOCK_SKEW_MS_MAX, HEAP_WAIT_MAX, HEAP_WAIT_POLL};
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
@@ -310,6 +311,14 @@ impl Storage {
     /// Returns the group time now, as this node estimates it, or 0 if it has no replica of the group.
     pub fn time_of(&self, group: GroupId) -> GroupTime {
         self.replicas.get(group).map_or(GroupTime::ZERO, |replica| replica.now_ms())
+    }
+
+    /// Returns the wall clock of a group's leader, if this node's own differs too much from it. For a group that
+    /// has no replica here, the leader of the meta group stands in, because every node has that group's log.
+    pub fn differing_leader_clock(&self, group: GroupId) -> Option<UnixTime> {
+        let replica = self.replicas.get(group).or_else(|| self.replicas.get(META_GROUP));
+        let skew_ms = replica.filter(|replica| !replica.leads())?.clock_skew_ms()?;
+        (skew_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX).then(|| clock::wall_ms().shifted(-skew_ms))
     }
 
     /// Returns whether this node has a replica of a group.

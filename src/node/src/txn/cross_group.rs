@@ -17,6 +17,7 @@ use quorate_api::error::{Error, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::GroupTime;
+use quorate_runtime::clock;
 use quorate_state::command::{
     Branch, Command, Condition, Idempotent, LockValue, MoveElement, Rejection, Reply, StoreResult, Txn,
 };
@@ -107,6 +108,11 @@ impl Coordinator {
 
         let mut scratch =
             optimistic.begin_attempt(found.first().map_or(GroupTime::ZERO, |found| found.time_ms));
+        // Group time may be far from Unix time, which `EXAT` and the stream commands need.
+        let leader_ms =
+            found.first().and_then(|found| self.router.storage.differing_leader_clock(found.group));
+        scratch.set_wall_clock(leader_ms.unwrap_or_else(clock::wall_ms));
+
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
             // The read has omitted the elements of a large collection. They are fetched unless the command

@@ -28,8 +28,8 @@ pub struct Context {
     pub databases: NamespaceId,
     /// The maximum size of a value after the command, in bytes.
     pub value_bytes_max: usize,
-    /// The wall clock when the command was read, as a Unix timestamp. It does not decide whether an absolute
-    /// expiry time has passed, because the leader's clock may differ.
+    /// This node's wall clock when the command was read. It must not affect what a plan stores or returns,
+    /// because the leader's clock may differ.
     pub wall_ms: UnixTime,
     /// A random seed, new for each command.
     pub seed: u64,

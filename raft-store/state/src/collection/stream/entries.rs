@@ -25,7 +25,7 @@ use crate::reply_budget::ReplyBudget;
 /// The command table. Each row has a command's name, its function and its `Work`, which is the processing
 /// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
 /// which decides whether a node with full memory accepts it, and its keyspace event. `with_wall_clock`
-/// makes the proposing node append its Unix time in ms to the arguments. `checks_type_first` says when an
+/// gives the command the leader's wall clock as its last argument. `checks_type_first` says when an
 /// error for the key's type precedes errors in the arguments. `selects` lets a large reply be built in
 /// pieces. `xread` reads one of the streams of an `XREAD`. `xlast` is an internal command that returns the
 /// last generated ID.
@@ -59,9 +59,13 @@ pub(crate) fn state_error(message: &'static str) -> Rejection {
     Rejection::InvalidState(message.into())
 }
 
-/// Splits off the last argument: the current time, which the proposing node appends.
+/// Splits off the last argument, which is the leader's wall clock. It is still empty when a node validates a
+/// call or executes it on a missing key. The reply then depends on no time.
 pub(crate) fn take_time(arguments: &[Bytes]) -> Result<(UnixTime, &[Bytes]), Rejection> {
     let (time, others) = arguments.split_last().ok_or_else(syntax_error)?;
+    if time.is_empty() {
+        return Ok((UnixTime::ZERO, others));
+    }
     Ok((UnixTime::from_ms(u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax_error)?)), others))
 }
 

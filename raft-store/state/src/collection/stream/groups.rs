@@ -24,7 +24,7 @@ use crate::reply_budget::ReplyBudget;
 /// The command table. Each row has a command's name, its function and its `Work`, which is the processing
 /// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
 /// which decides whether a node with full memory accepts it, and its keyspace event. `with_wall_clock`
-/// makes the proposing node append its Unix time in ms to the arguments. `checks_type_first` says when an
+/// gives the command the leader's wall clock as its last argument. `checks_type_first` says when an
 /// error for the key's type precedes errors in the arguments. `xreadgroup` reads one of the streams of an
 /// `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[

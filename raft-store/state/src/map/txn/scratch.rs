@@ -30,8 +30,8 @@ use quorate_primitives::time::{GroupTime, UnixTime};
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    BitOp, Command, Condition, Content, Delete, ExpireAt, ExpireCondition, Expiry, MoveMember, Persist,
-    Rejection, Reply, Set, Store, Touch,
+    BitOp, Command, Condition, Content, Delete, ExpireAt, ExpireCondition, Expiry, MoveMember, OnCollection,
+    Persist, Rejection, Reply, Set, Store, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, NamespaceTable, Sessions, Slots,
@@ -159,8 +159,8 @@ pub struct KeyPresence<'a> {
 }
 
 impl DryRun {
-    /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because
-    /// results may depend on the exact TTL.
+    /// Creates an empty dry run whose group time and wall clock both stand at `time_ms`. The TTL policies apply
+    /// without jitter, because results may depend on the exact TTL.
     pub fn new(time_ms: GroupTime, ttl_policies: &TtlPolicies) -> Self {
         let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
         Self {
@@ -183,6 +183,12 @@ impl DryRun {
         let mut map = empty(time_ms, self.map.keyspace.ttl_policies().clone());
         std::mem::swap(&mut map.events, &mut self.map.events);
         self.map = map;
+    }
+
+    /// Sets the wall clock of a dry run whose group time is not Unix time. No command may have run yet.
+    pub fn set_wall_clock(&mut self, wall_ms: UnixTime) {
+        debug_assert!(self.executed.is_empty());
+        self.map.keyspace.advance(self.time_ms(), wall_ms);
     }
 
     /// Sets whether [`Self::commands`] carries the keyspace events of the commands that run from now on.
@@ -300,7 +306,7 @@ impl DryRun {
         if let Command::OnCollection(on) = command
             && self.is_omitted(&on.key)
         {
-            self.executed.push(command.clone());
+            self.record_call(on);
             return Reply::Done;
         }
 
@@ -361,9 +367,8 @@ impl DryRun {
                 let steps = moved.steps().filter(|_| *reply == MoveMember::reply(true));
                 self.executed.extend(steps.map(Command::OnCollection));
             }
-            Command::ReadGroup(read) => {
-                self.executed.extend(read.streams.iter().cloned().map(Command::OnCollection));
-            }
+            Command::OnCollection(on) => self.record_call(on),
+            Command::ReadGroup(read) => read.streams.iter().for_each(|stream| self.record_call(stream)),
             // An empty result is a deletion, which revokes a fill lease even if the key was absent.
             Command::Store(Store { to, .. }) | Command::BitOp(BitOp { to, .. })
                 if self.entry(to, &ValuePart::Metadata).is_none() =>
@@ -381,6 +386,13 @@ impl DryRun {
             }
             command => self.executed.push(command.clone()),
         }
+    }
+
+    /// Records a collection command with the dry run's wall clock. Otherwise the commit would use a later time,
+    /// and `XADD *` would store another ID than it has returned.
+    fn record_call(&mut self, on: &OnCollection) {
+        let call = on.call.at_unix_time(self.map.wall_ms()).into_owned();
+        self.executed.push(Command::OnCollection(OnCollection { key: on.key.clone(), call }));
     }
 
     /// Returns the commands that modified each key, or `None` if one of them cannot be replayed on that key
@@ -415,7 +427,9 @@ impl DryRun {
     /// local to the dry run, unlike a replay at the commit.
     fn replay(&mut self, count: usize) {
         let records_events = self.map.events.is_enabled();
+        let wall_ms = self.map.wall_ms();
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
+        self.map.keyspace.advance(self.time_ms(), wall_ms);
         self.record_events(records_events);
         for (key, entry) in &self.read {
             if let Some(entry) = entry {
@@ -581,7 +595,7 @@ impl DryRun {
     /// Converts an expiry time on the dry run's clock to the expiry option of the committing command: a
     /// Unix time if a command gave it as one, and otherwise a TTL.
     fn expiry_of(&self, expiry_time: GroupTime) -> Expiry {
-        let at_ms = expiry_time.as_unix_time();
+        let at_ms = expiry_time.to_unix(self.map.wall_ms().offset_from(self.time_ms()));
         if self.unix_expiry_times.contains(&at_ms) {
             Expiry::AtMs(at_ms)
         } else {
@@ -728,6 +742,42 @@ mod tests {
 
     fn key(name: &str) -> Key {
         Key::new(0, name.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn stream_command_is_recorded_with_the_time_of_the_dry_run() {
+        let wall_ms = UnixTime::from_ms(9_000);
+        let command = crate::collection::CollectionCommand::find(b"xadd").unwrap();
+        let call = CollectionCall::new(command, ["*", "f", "v", ""].map(Bytes::from).to_vec()).unwrap();
+        let mut scratch = DryRun::new(GroupTime::from_ms(1_000), &TtlPolicies::new());
+        scratch.set_wall_clock(wall_ms);
+        scratch.add(&key("s"), None, GroupTime::from_ms(1_000));
+
+        let reply = scratch.run(&Command::OnCollection(OnCollection { key: key("s"), call: call.clone() }));
+
+        assert_eq!(
+            reply,
+            Reply::Collection(crate::collection::CollectionReply::Bytes("9000-0".into()).encode())
+        );
+        assert_eq!(scratch.calls_on(&key("s")), [call.at_unix_time(wall_ms).into_owned()]);
+    }
+
+    #[test]
+    fn unix_expiry_time_is_judged_by_the_wall_clock_of_the_dry_run() {
+        let set = |at_ms| {
+            let (value, content, condition) = (Bytes::from("v"), Content::Octets, Condition::None);
+            let expiry = Expiry::AtMs(UnixTime::from_ms(at_ms));
+            Command::Set(Set { key: key("k"), value, content, expiry, condition })
+        };
+        let mut scratch = DryRun::new(GroupTime::from_ms(9_000), &TtlPolicies::new());
+        scratch.set_wall_clock(UnixTime::from_ms(1_000));
+        scratch.add(&key("k"), None, GroupTime::from_ms(9_000));
+
+        scratch.run(&set(5_000));
+        scratch.run(&set(500));
+        scratch.roll_back_to(1);
+
+        assert_eq!(scratch.commands(), [set(5_000)]);
     }
 
     #[test]

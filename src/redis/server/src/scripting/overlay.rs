@@ -31,8 +31,6 @@ use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_lua::limits::SCRIPT_TIME_MAX;
 use quorate_lua::{LimitExceeded, MemoryPolicy, ScriptHost};
-use quorate_node::limits::CLOCK_SKEW_MS_MAX;
-use quorate_node::metadata::META_GROUP;
 use quorate_node::{Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, TransferCharge};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
@@ -373,20 +371,12 @@ impl Overlay {
     }
 
     /// Sets the overlay's time to the wall clock of a group's leader, if this node's clock differs too much
-    /// from it. Otherwise this node's clock would decide whether a Unix expiry time has passed. Call this
-    /// before any key is added.
+    /// from it. Otherwise this node's clock would decide whether a Unix expiry time has passed, and how
+    /// long a stream's entry has been idle. Call this before any key is added.
     fn adopt_leader_clock(&mut self, group: GroupId) {
-        // If the group has no replica on this node, use the leader of the meta group instead, because every
-        // node has that group's log.
-        let replicas = &self.node.storage().replicas;
-        let replica = replicas.get(group).or_else(|| replicas.get(META_GROUP));
-        let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };
-
-        if let Some(skew_ms) = replica.clock_skew_ms()
-            && skew_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX
-        {
-            self.context.wall_ms = clock::wall_ms().shifted(-skew_ms);
-            self.scratch.set_time(self.context.wall_ms.as_group_time());
+        if let Some(wall_ms) = self.node.storage().differing_leader_clock(group) {
+            self.context.wall_ms = wall_ms;
+            self.scratch.set_time(wall_ms.as_group_time());
         }
     }
 
@@ -682,7 +672,8 @@ impl Overlay {
             return false;
         };
         matches!(
-            call.execute_read(Some(&collection), &mut ReplyBudget::new(bytes_max)),
+            call.at_unix_time(self.context.wall_ms)
+                .execute_read(Some(&collection), &mut ReplyBudget::new(bytes_max)),
             Err(Rejection::OverBudget)
         )
     }

@@ -78,13 +78,13 @@ pub(super) fn plan_stored(
         arguments.iter().map(|arg| value(context, arg)).collect::<Result<_, _>>()?;
     let key = key(context, name_of_key)?;
 
-    // The store must be deterministic, so a random seed or the wall clock is passed as a last argument.
+    // The store must be deterministic, so a random seed or the time is passed as a last argument. The time
+    // is left empty, for the key's group to fill in from its leader's clock.
     if let Some(implicit) = command.implicit_argument {
-        let number = match implicit {
-            ImplicitArgument::Seed => context.seed,
-            ImplicitArgument::WallClock => context.wall_ms.as_ms(),
-        };
-        arguments.push(Bytes::copy_from_slice(&number.to_le_bytes()));
+        arguments.push(match implicit {
+            ImplicitArgument::Seed => Bytes::copy_from_slice(&context.seed.to_le_bytes()),
+            ImplicitArgument::WallClock => Bytes::new(),
+        });
     }
     let call = CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))?;
     Ok(if call.command.is_write() {

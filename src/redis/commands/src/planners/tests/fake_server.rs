@@ -18,11 +18,13 @@ pub(super) struct Server {
     map: TtlMap,
     context: Context,
     time_ms: u64,
+    /// How far the wall clock of the node that plans the commands is ahead of the leader's.
+    pub(super) skew_ms: i64,
 }
 
 impl Server {
     pub(super) fn new() -> Self {
-        Self { map: TtlMap::owning_all(), context: CONTEXT, time_ms: TIME_MS }
+        Self { map: TtlMap::owning_all(), context: CONTEXT, time_ms: TIME_MS, skew_ms: 0 }
     }
 
     /// Advances both clocks.
@@ -72,7 +74,8 @@ impl Server {
     }
 
     fn execute(&mut self, command: &DataCommand, args: &[Bytes]) -> Value {
-        match command.plan(&self.context, args) {
+        let context = Context { wall_ms: self.context.wall_ms.shifted(self.skew_ms), ..self.context };
+        match command.plan(&context, args) {
             Ok(plan) => self.execute_plan(plan),
             Err(error) => error,
         }

@@ -8,6 +8,7 @@ mod differences;
 mod errors;
 mod fake_server;
 mod plans;
+mod stream_times;
 mod transcripts;
 
 use quorate_primitives::time::UnixTime;

@@ -144,7 +144,7 @@ impl Overlay {
             }
             self.remote_calls += 1;
             let mut calls = self.scratch.calls_on(key);
-            calls.push(call.clone());
+            calls.push(call.at_unix_time(self.context.wall_ms).into_owned());
             let entry = self.read_current(key, ValuePart::DryRun(calls)).await?;
 
             // An empty reply means that the dry run was not possible: a command was rejected, the replies
