@@ -88,7 +88,7 @@ impl Requests {
     }
 
     /// Raises every group's version above any that an earlier cluster can have used, by deriving it from
-    /// the current time. The versions in a backup are not enough, because its cluster has written more
+    /// its leader's wall clock. The versions in a backup are not enough, because its cluster has written more
     /// since. An import raises the version of its group even if the entry has expired, so each group gets
     /// one expired entry.
     pub(crate) async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
@@ -96,7 +96,7 @@ impl Requests {
             value: Bytes::new(),
             len: 0,
             content: Content::Octets,
-            version: clock::wall_ms().as_ms().saturating_mul(VERSIONS_PER_MS),
+            version: 0,
             expiry_time: Some(GroupTime::ZERO),
             created_ms: GroupTime::ZERO,
             modified_ms: GroupTime::ZERO,
@@ -107,8 +107,11 @@ impl Requests {
         // The CRC of two arbitrary bytes takes every value, so these keys cover all slots.
         for name in 0..=u16::MAX {
             let key = Key::new(namespace, &name.to_be_bytes()).map_err(Error::internal)?;
-            if metadata.group_of(key.slot()).is_some_and(|group| groups.remove(&group)) {
-                keys.push(CopiedKey { key, entry: Some(entry.clone()), is_lock: false });
+            if let Some(group) = metadata.group_of(key.slot()).filter(|group| groups.remove(group)) {
+                let wall_ms =
+                    self.router.storage.differing_leader_clock(group).unwrap_or_else(clock::wall_ms);
+                let version = wall_ms.as_ms().saturating_mul(VERSIONS_PER_MS);
+                keys.push(CopiedKey { key, entry: Some(Entry { version, ..entry.clone() }), is_lock: false });
             }
             if groups.is_empty() {
                 break;
