@@ -92,9 +92,10 @@ macro_rules! clock {
 clock! {
     /// A time on the replicated clock of one group, which alone determines when the group's keys expire.
     ///
-    /// The leader writes its time into each log entry, and a replica advances to that time when it applies the
-    /// entry. Group time never goes back, and does not follow steps of a wall clock. It starts at the Unix time
-    /// at which the group was created, but may drift from Unix time and from the time of every other group.
+    /// The leader writes its time into each log entry, and a replica advances to that time when it applies
+    /// the entry. Group time never goes back, and does not follow steps of a wall clock. It starts at the
+    /// Unix time at which the group was created, but may drift from Unix time and from the time of every
+    /// other group.
     ///
     /// The meta group's time also measures whatever belongs to the whole cluster: the lifetimes of tokens and
     /// loaded scripts, and the ages of backups.
@@ -105,17 +106,17 @@ clock! {
     /// A time on the one clock that a cluster shares with its clients, which is derived from the meta group's
     /// [`GroupTime`].
     ///
-    /// Clients read it from `X-Quorate-Cluster-Time-Ms`, and use it to state until when an idempotent request is
-    /// valid. Each group remembers the latest such time among its expired records. It has no other use.
+    /// Clients read it from `X-Quorate-Cluster-Time-Ms`, and use it to state until when an idempotent request
+    /// is valid. Each group remembers the latest such time among its expired records. It has no other use.
     ClusterTime
 }
 
 clock! {
     /// A time on a machine's wall clock, which counts from 1970.
     ///
-    /// A wall clock may step in both directions, and those of two nodes may disagree. The type does not say whose
-    /// clock was read. A time that affects a group's data must come from the leader's wall clock, which each log
-    /// entry carries.
+    /// A wall clock may step in both directions, and those of two nodes may disagree. The type does not say
+    /// whose clock was read. A time that affects a group's data must come from the leader's wall clock, which
+    /// each log entry carries.
     UnixTime
 }
 
@@ -142,15 +143,16 @@ impl GroupTime {
 }
 
 impl UnixTime {
-    /// Returns the same number as a group time. This is correct only where group time is defined to be Unix time:
-    /// at the start of a new group, in a script's scratch map, and in the entries of a backup or an import.
+    /// Returns the same number as a group time. This is correct only where group time is defined to be Unix
+    /// time: at the start of a new group, in a script's scratch map, and in the entries of a backup or an
+    /// import.
     #[inline]
     pub const fn as_group_time(self) -> GroupTime {
         GroupTime(self.0)
     }
 
-    /// Returns how far Unix time is ahead of a group's time, given that this time and `group_time` are the same
-    /// moment.
+    /// Returns how far Unix time is ahead of a group's time, given that this time and `group_time` are the
+    /// same moment.
     #[inline]
     pub const fn offset_from(self, group_time: GroupTime) -> i64 {
         self.0.wrapping_sub(group_time.0).cast_signed()

@@ -284,8 +284,8 @@ impl CollectionCall {
         }
     }
 
-    /// Returns the call to execute at `now_ms` and `wall_ms`. A write of field expiry times gets both times in
-    /// its last argument, and a stream command gets `wall_ms`.
+    /// Returns the call to execute at `now_ms` and `wall_ms`. A write of field expiry times gets both times
+    /// in its last argument, and a stream command gets `wall_ms`.
     pub(crate) fn at(&self, now_ms: GroupTime, wall_ms: UnixTime) -> Cow<'_, Self> {
         let mut call = self.at_unix_time(wall_ms);
         if self.command.uses_group_time && self.command.is_write() {
@@ -303,8 +303,8 @@ impl CollectionCall {
             && self.arguments.last().is_some_and(Bytes::is_empty)
     }
 
-    /// Returns the call with `wall_ms` as its [`ImplicitArgument::WallClock`], unless it has a time already or
-    /// takes none.
+    /// Returns the call with `wall_ms` as its [`ImplicitArgument::WallClock`], unless it has a time already
+    /// or takes none.
     #[inline]
     pub fn at_unix_time(&self, wall_ms: UnixTime) -> Cow<'_, Self> {
         let mut call = Cow::Borrowed(self);

@@ -60,8 +60,8 @@ pub struct StateRank {
 /// The state of a key, as sent to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirroredState {
-    /// The key has this entry. The last field is the group time at which the entry was read, to which its expiry
-    /// times are relative.
+    /// The key has this entry. The last field is the group time at which the entry was read, to which its
+    /// expiry times are relative.
     Entry(StateRank, Entry, GroupTime),
     /// The key was deleted. The source cluster's values up to the given version are obsolete.
     Deleted(StateRank, u64),

@@ -313,8 +313,9 @@ impl Storage {
         self.replicas.get(group).map_or(GroupTime::ZERO, |replica| replica.now_ms())
     }
 
-    /// Returns the wall clock of a group's leader, if this node's own differs too much from it. For a group that
-    /// has no replica here, the leader of the meta group stands in, because every node has that group's log.
+    /// Returns the wall clock of a group's leader, if this node's own differs too much from it. For a group
+    /// that has no replica here, the leader of the meta group stands in, because every node has that group's
+    /// log.
     pub fn differing_leader_clock(&self, group: GroupId) -> Option<UnixTime> {
         let replica = self.replicas.get(group).or_else(|| self.replicas.get(META_GROUP));
         let skew_ms = replica.filter(|replica| !replica.leads())?.clock_skew_ms()?;

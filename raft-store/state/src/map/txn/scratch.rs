@@ -159,8 +159,8 @@ pub struct KeyPresence<'a> {
 }
 
 impl DryRun {
-    /// Creates an empty dry run whose group time and wall clock both stand at `time_ms`. The TTL policies apply
-    /// without jitter, because results may depend on the exact TTL.
+    /// Creates an empty dry run whose group time and wall clock both stand at `time_ms`. The TTL policies
+    /// apply without jitter, because results may depend on the exact TTL.
     pub fn new(time_ms: GroupTime, ttl_policies: &TtlPolicies) -> Self {
         let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
         Self {
@@ -388,8 +388,8 @@ impl DryRun {
         }
     }
 
-    /// Records a collection command with the dry run's wall clock. Otherwise the commit would use a later time,
-    /// and `XADD *` would store another ID than it has returned.
+    /// Records a collection command with the dry run's wall clock. Otherwise the commit would use a later
+    /// time, and `XADD *` would store another ID than it has returned.
     fn record_call(&mut self, on: &OnCollection) {
         let call = on.call.at_unix_time(self.map.wall_ms()).into_owned();
         self.executed.push(Command::OnCollection(OnCollection { key: on.key.clone(), call }));

@@ -1,4 +1,5 @@
-//! Tests that the stream commands use the leader's wall clock, whatever the clock of the node that plans them.
+//! Tests that the stream commands use the leader's wall clock, whatever the clock of the node that plans
+//! them.
 
 use super::WALL_MS;
 use super::fake_server::Server;
@@ -6,8 +7,8 @@ use crate::protocol::Value;
 
 const SKEWS_MS: [i64; 2] = [30_000, -30_000];
 
-/// Returns a server whose stream `s` has one entry, which was delivered to `first` a second ago. The entry was
-/// added and delivered through a node whose clock is `skew_ms` ahead.
+/// Returns a server whose stream `s` has one entry, which was delivered to `first` a second ago. The entry
+/// was added and delivered through a node whose clock is `skew_ms` ahead.
 fn with_pending_entry(skew_ms: i64) -> Server {
     let mut server = Server::new();
     server.skew_ms = skew_ms;
