@@ -26,6 +26,13 @@ pub const FILL_LEASES: NamespaceId = 1 << 15;
 /// this value up are reserved for the server.
 pub const IDEMPOTENCY_RECORDS: NamespaceId = 1 << 14;
 
+/// Returns whether a namespace contains idempotency records. The meta group's internal namespaces have the
+/// bit [`IDEMPOTENCY_RECORDS`] too, but also the bit [`FILL_LEASES`].
+#[inline]
+pub fn has_records(namespace: NamespaceId) -> bool {
+    namespace & (IDEMPOTENCY_RECORDS | FILL_LEASES) == IDEMPOTENCY_RECORDS
+}
+
 /// The prefix of every lock's key. Other keys may have it too.
 pub const LOCK_PREFIX: &[u8] = b"lock:";
 

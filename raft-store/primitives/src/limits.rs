@@ -77,6 +77,19 @@ pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
 /// One part in this many of each user's share of the budget for idempotency records is reserved for deletes,
 /// and for renewals and releases of locks.
 pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
+/// Renewals and releases of locks have a pool of their own, beside the budget for idempotency records. Its
+/// size is one part in this many of the budget.
+pub const IDEMPOTENCY_LOCK_RESERVE_DIVISOR: u64 = 12;
+/// All users of a pool of idempotency records may exceed it by this many eighths. With the pool for locks,
+/// the records thus stay below 13/12 × 11/8 = 1.49 times their budget.
+pub const IDEMPOTENCY_OVERDRAFT_EIGHTHS: u64 = 3;
+/// The longest TTL with which an idempotency record may use free memory beyond the budget, in ms. The keys
+/// get that memory back within this time.
+pub const IDEMPOTENCY_SURPLUS_TTL_MS_MAX: u64 = 15_000;
+/// An idempotency record of up to this many bytes is stored even if it exceeds what is left of its pool.
+pub const IDEMPOTENCY_SMALL_RECORD_BYTES_MAX: usize = 512;
+/// The most idempotency records that a refusal examines to find out when there will be space again.
+pub const IDEMPOTENCY_RETRY_SEARCH_MAX: usize = 64;
 /// Each user may always use one part in this many of the budget for idempotency records, whatever the other
 /// users use.
 pub const IDEMPOTENCY_OWNER_DIVISOR: u64 = 64;

@@ -103,8 +103,9 @@ clock! {
 }
 
 clock! {
-    /// A time on the one clock that a cluster shares with its clients, which is derived from the meta group's
-    /// [`GroupTime`].
+    /// A time on the one clock that a cluster shares with its clients, which is the meta group's
+    /// [`GroupTime`] plus an offset. The offset grows until this clock has reached every time that a group
+    /// remembers.
     ///
     /// Clients read it from `X-Quorate-Cluster-Time-Ms`, and use it to state until when an idempotent request
     /// is valid. Each group remembers the latest such time among its expired records. It has no other use.

@@ -7,7 +7,7 @@
 //! Here each additional 32-bit collision costs about 2³² attempts.
 
 use bytes::BytesMut;
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::key::{Key, NamespaceId, has_records};
 use quorate_primitives::slot::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
 
@@ -33,6 +33,12 @@ impl<'a> KeyRef<'a> {
     /// Returns the namespace.
     pub fn namespace(&self) -> NamespaceId {
         self.namespace
+    }
+
+    /// Returns whether this is the key of an idempotency record.
+    #[inline]
+    pub(crate) fn is_record(&self) -> bool {
+        has_records(self.namespace)
     }
 
     /// Returns the key's bytes as the client gave them, without the namespace.

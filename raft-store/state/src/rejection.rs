@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
+use quorate_primitives::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 
 /// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.
@@ -115,7 +116,7 @@ pub enum Rejection {
         used_bytes: u64,
         /// The size up to which the user may store records.
         allowed_bytes: u64,
-        /// The time after which enough of the user's records have expired, in ms.
+        /// The time after which records have expired and freed space for the request, in ms.
         retry_after_ms: u64,
     },
     /// The request's period of validity has ended, and it has no idempotency record. This attempt has
@@ -124,17 +125,26 @@ pub enum Rejection {
         "the request's validity has ended, and its idempotency record may have expired; an earlier copy may \
          have been applied"
     )]
-    RequestExpired,
-    /// An earlier write of the batch to the same key has no idempotency record. This write is not executed,
-    /// because a retry of the batch would otherwise apply the two in the wrong order.
+    RequestExpired {
+        /// The time up to which the group refuses requests without a record.
+        remembered: ClusterTime,
+    },
+    /// An earlier operation of the batch on the same key has no idempotency record. This one is not executed,
+    /// because a retry of the batch would otherwise execute the two in the wrong order.
     #[error(
-        "not executed, because an earlier write of the batch to this key has no stored result; try again"
+        "not executed, because an earlier operation of the batch on this key has no stored result; try again"
     )]
     EarlierWriteNotStored,
     /// The marker that an idempotency record contains in place of a very large result. Unlike the other
     /// rejections, it says that the request was executed.
     #[error("the request was already executed, but its result was too large to be stored; read the keys")]
     ResultNotStored,
+    /// An earlier copy of the batch has executed a later operation on this key, after this one was refused.
+    #[error(
+        "not executed, because an earlier copy of the batch was refused this operation, and has continued with \
+         the next one on its key; send it again with a new idempotency key"
+    )]
+    Skipped,
 }
 
 impl Rejection {
@@ -165,7 +175,8 @@ impl Rejection {
             | Self::OverBudget
             | Self::TooCostly
             | Self::StaleFence { .. }
-            | Self::RequestExpired
+            | Self::RequestExpired { .. }
+            | Self::Skipped
             | Self::ResultNotStored => false,
         }
     }

@@ -136,7 +136,7 @@ impl ControlPlane {
                 reconcile_soon: reconcile_soon.clone(),
             });
 
-            let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
+            let monitor = Arc::new(NodeMonitor::new(&node, admin.clone()));
             let history = Arc::new(MetricsHistory::new(&node, admin.clone(), loads.clone()));
             let key_reports =
                 KeyReports { storage: storage.clone(), requests: requests.clone(), admin: admin.clone() };

@@ -14,7 +14,6 @@ mod backup;
 pub mod backup_repository;
 mod changes;
 mod cluster_node;
-mod cluster_time;
 mod configured;
 mod control_plane;
 mod followers;
@@ -45,6 +44,7 @@ mod starting;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod wall_clock_steps;
 
 pub use admin_requests::GroupChange;
 pub use backup::{BackupStream, Backups};

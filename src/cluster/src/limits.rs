@@ -372,7 +372,3 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A request with an idempotency key can state the cluster time until which it is valid. Once that time has
-/// passed, the meta group's log may lag behind it by at most this many ms. Otherwise the cluster time could
-/// resume from an earlier value after a restart, and the data groups would refuse every stated time.
-pub(crate) const CLUSTER_TIME_LAG_MS_MAX: u64 = 2_000;

@@ -155,7 +155,7 @@ impl AppliedState {
 
     fn update_expiry_time(&self, map: &TtlMap) {
         self.time_ms.store(map.time_ms().as_ms(), Ordering::Release);
-        let expiry_time = map.next_expiry_time().map_or(NO_EXPIRY_TIME, GroupTime::as_ms);
+        let expiry_time = map.next_removal_time().map_or(NO_EXPIRY_TIME, GroupTime::as_ms);
         if expiry_time < self.expiry_time.swap(expiry_time, Ordering::AcqRel) {
             self.expiry_time_closer.notify_one();
         }

@@ -22,7 +22,9 @@ use quorate_runtime::clock::{boot_ms, wall_ms};
 use quorate_state::map::TtlMap;
 use raft_store::types::LeaderId;
 
-use crate::limits::{CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, WALL_CLOCK_TOLERANCE_MS};
+use crate::limits::{
+    CLOCK_RECENT_PERIOD_MS, CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, WALL_CLOCK_TOLERANCE_MS,
+};
 
 const UNSET: i64 = i64::MIN;
 
@@ -34,6 +36,8 @@ pub(crate) struct GroupClock {
     /// When the offset was last adjusted to a leader's clock, which may be this node's. Before that, the
     /// offset comes from old entries and does not include the time since.
     adjusted_at_ms: Mutex<Option<BootTime>>,
+    /// The offsets in the latest messages of other leaders. `None` while this node's own clock is the source.
+    recent: Mutex<Option<RecentOffsets>>,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
     led: RwLock<Option<LeaderId>>,
@@ -46,6 +50,7 @@ impl GroupClock {
         Self {
             offset: AtomicI64::new(UNSET),
             adjusted_at_ms: Mutex::new(None),
+            recent: Mutex::new(None),
             led: RwLock::new(None),
             unix_offset_ms: AtomicI64::new(0),
         }
@@ -88,12 +93,23 @@ impl GroupClock {
         self.adjusted_at_ms.lock().map(|_| self.now_ms())
     }
 
+    /// Like [`Self::synchronized_ms`], but on a follower only the messages of the last few seconds count. The
+    /// result can therefore go back, so it must not decide when anything expires.
+    pub(crate) fn recent_time(&self) -> Option<GroupTime> {
+        let Some(recent) = *self.recent.lock() else { return self.synchronized_ms() };
+        let offset = recent.current.max(recent.previous);
+        Some(GroupTime::from_ms(boot_ms().as_ms().saturating_add_signed(offset)))
+    }
+
     /// Adjusts the clock to the time in a message of `leader`, which this replica has accepted.
     pub(crate) fn follow(&self, leader: &LeaderId, reading: ClockReading) {
         let mut adjusted_at_ms = self.adjusted_at_ms.lock();
         if self.leads(leader) {
             return;
         }
+
+        let mut recent = self.recent.lock();
+        *recent = Some(RecentOffsets::after(*recent, reading));
 
         // The first reading replaces the offset. Later ones may lower it only by `slew_ms`, which grows
         // with the time since the last adjustment.
@@ -118,6 +134,7 @@ impl GroupClock {
         self.advance_to(recorded.resume_time(adjusted_at_ms.is_some(), wall_ms()));
         self.unix_offset_ms.store(recorded.wall_ms.offset_from(recorded.time_ms), Ordering::Relaxed);
         *adjusted_at_ms = Some(boot_ms());
+        *self.recent.lock() = None;
         let mut led = self.led.write();
         *led = (*led).max(Some(*leader));
     }
@@ -154,6 +171,32 @@ impl ClockReading {
 
     fn offset(self) -> i64 {
         self.time_ms.as_ms() as i64 - self.received_at_ms.as_ms() as i64
+    }
+}
+
+/// The highest offsets among a leader's messages in two consecutive periods. The highest offset belongs to
+/// the message with the shortest delay. A period ends only when a message arrives, so the backlog of old
+/// messages after a pause is still outweighed by those from before it.
+#[derive(Debug, Clone, Copy)]
+struct RecentOffsets {
+    current: i64,
+    previous: i64,
+    /// When the current period began.
+    since: BootTime,
+}
+
+impl RecentOffsets {
+    fn after(before: Option<Self>, reading: ClockReading) -> Self {
+        let offset = reading.offset();
+        match before {
+            Some(before) if reading.received_at_ms.ms_since(before.since) < CLOCK_RECENT_PERIOD_MS => {
+                Self { current: before.current.max(offset), ..before }
+            }
+            _ => {
+                let previous = before.map_or(offset, |before| before.current);
+                Self { current: offset, previous, since: reading.received_at_ms }
+            }
+        }
     }
 }
 
@@ -272,6 +315,27 @@ mod tests {
                 .any(|_| offset_after_failover(wall_ms().minus_ms(WALL_CLOCK_TOLERANCE_MS / 2).as_ms()) == 0)
         );
         assert!((0..100).any(|_| offset_after_failover(wall_ms().minus_ms(HOUR).as_ms()) >= HOUR - 1));
+    }
+
+    #[test]
+    fn recent_time_ignores_a_late_message_and_forgets_a_jump_of_the_boot_clock() {
+        let mut recent = None;
+        let mut offset_after = |time_ms: u64, received_at_ms: u64| {
+            let (time_ms, received_at_ms) = (GroupTime::from_ms(time_ms), BootTime::from_ms(received_at_ms));
+            let after = RecentOffsets::after(recent, ClockReading { time_ms, received_at_ms });
+            recent = Some(after);
+            after.current.max(after.previous)
+        };
+        assert_eq!(offset_after(5_000, 0), 5_000);
+
+        // The process pauses for a minute, and then finds an old message before a current one.
+        assert_eq!(offset_after(5_100, 60_000), 5_000);
+        assert_eq!(offset_after(65_000, 60_000), 5_000);
+
+        // The boot clock jumps an hour ahead.
+        assert_eq!(offset_after(65_100, 60_100 + HOUR), 5_000);
+        let later_ms = 60_100 + CLOCK_RECENT_PERIOD_MS;
+        assert_eq!(offset_after(5_000 + later_ms, later_ms + HOUR), 5_000 - HOUR as i64);
     }
 
     #[test]

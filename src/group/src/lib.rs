@@ -318,6 +318,11 @@ impl Group {
         self.leadership.applied.clock.synchronized_ms()
     }
 
+    /// Like [`Self::synchronized_ms`], but follows the leader's clock backwards too, within two seconds.
+    pub fn recent_time(&self) -> Option<GroupTime> {
+        self.leadership.applied.clock.recent_time()
+    }
+
     /// Returns how far this node's wall clock is ahead of the one in the group's log, in ms. That is the
     /// leader's wall clock at its last entry, plus the time since. Returns `None` as long as
     /// [`Self::synchronized_ms`] does.

@@ -221,6 +221,9 @@ pub const CLOCK_SLEW_DIVISOR: u64 = 20;
 /// The most elapsed time that counts for one backward correction of the estimate of the leader's clock, in
 /// ms.
 pub const CLOCK_SLEW_PERIOD_MS_MAX: u64 = 1000;
+/// For between one and two such periods, a leader's message counts towards a follower's recent estimate of
+/// the leader's clock, in ms.
+pub const CLOCK_RECENT_PERIOD_MS: u64 = 1000;
 /// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
 /// yielding. The rest is requested again.
 pub const READ_RESPONSE_BYTES_MAX: usize = 2 << 20;

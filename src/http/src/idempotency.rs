@@ -2,23 +2,30 @@
 //!
 //! A request has an `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header), and may state in
 //! `X-Quorate-Valid-Until-Ms` how long it is valid. The response says in `X-Quorate-Stored` whether its
-//! result is stored, so that every retry gets the same one. It also reports the *cluster time*, the
-//! replicated clock in which the validity is stated.
+//! result is stored, so that every retry gets the same one. It also reports the [`ClusterTime`].
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::idempotency::IdempotencyKey;
+use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_auth::Caller;
 use quorate_cluster::ClusterNode;
+use quorate_node::{Fence, Write};
+use quorate_primitives::codec::{put_bytes, put_value};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use quorate_primitives::time::ClusterTime;
+use quorate_state::command::{
+    AcquireLock, Append, Command, Delete, Get, Incr, Persist, ReleaseLock, Set, Touch,
+};
+use serde::Serialize;
 
 use crate::AppState;
 use crate::extract::DataRequest;
 use crate::problem::{ApiError, ApiResult, bad_request};
+use crate::response::NamespacedKey;
 use crate::route::{HttpRoute, Input, parameters};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -28,7 +35,92 @@ const CLUSTER_TIME: HeaderName = HeaderName::from_static("x-quorate-cluster-time
 
 /// The idempotency key of a request, if it has one.
 #[derive(Debug)]
-pub(crate) struct Idempotency(pub(crate) Option<IdempotencyKey>);
+pub(crate) struct Idempotency {
+    pub(crate) key: Option<IdempotencyKey>,
+    /// See [`Write::refusal`].
+    pub(crate) refusal: Option<Box<Error>>,
+}
+
+/// What a client has sent, as the input of its request's digest.
+///
+/// It is built from the parsed request, so the spacing and the order of JSON fields do not matter. It leaves
+/// out whatever the node has added, because that can differ between two copies of the request.
+#[derive(Debug, Default)]
+pub(crate) struct Sent(Vec<u8>);
+
+impl Sent {
+    pub(crate) fn add(&mut self, value: &impl Serialize) {
+        put_value(&mut self.0, value);
+    }
+
+    /// Adds a key, with the name of its namespace instead of the number.
+    pub(crate) fn add_key(&mut self, target: &NamespacedKey) {
+        put_bytes(&mut self.0, target.namespace.as_bytes());
+        put_bytes(&mut self.0, target.key.user_key());
+    }
+
+    /// Adds a command on the key `target`.
+    pub(crate) fn add_command(&mut self, target: &NamespacedKey, command: &Command) {
+        self.add_key(target);
+
+        let mut sent = command.clone();
+        let key = match &mut sent {
+            Command::Set(Set { key, .. })
+            | Command::Delete(Delete { key, .. })
+            | Command::Incr(Incr { key, .. })
+            | Command::Touch(Touch { key, .. })
+            | Command::Persist(Persist { key, .. })
+            | Command::Get(Get { key, .. })
+            | Command::AcquireLock(AcquireLock { key, .. })
+            | Command::ReleaseLock(ReleaseLock { key, .. }) => key,
+            Command::Append(Append { key, len_max, .. }) => {
+                // The limit on the length is a setting of the node.
+                *len_max = 0;
+                key
+            }
+            other => unreachable!("the HTTP API builds no {} command", Command::NAMES[other.kind_index()]),
+        };
+        *key = Key::new(DEFAULT_NAMESPACE, b"").expect("the empty key is valid");
+        sent.put(&mut self.0);
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Idempotency {
+    /// Parses the headers. The idempotency key is scoped to the caller.
+    pub(crate) fn parse(request: &Parts, caller: &Caller) -> Result<Self> {
+        let refusal = request.extensions.get().map(|OverRateLimit(error)| Box::new(error.clone()));
+        Ok(Self { key: parse_idempotency_key(request, caller)?, refusal })
+    }
+
+    /// Returns the write of a request whose first key is `first`. If the request has an idempotency key,
+    /// `describe` adds what the client has sent besides the fence.
+    pub(crate) fn write(
+        self,
+        command: Command,
+        fence: Option<Fence>,
+        first: &NamespacedKey,
+        describe: impl FnOnce(&mut Sent),
+    ) -> Write {
+        let idempotency = self.key.map(|key| {
+            let mut sent = Sent(Vec::with_capacity(128 + command.bytes()));
+            sent.add(&fence.as_ref().map(|fence| (fence.lock.user_key(), fence.number)));
+            describe(&mut sent);
+            key.request(first.scope(None), sent.as_bytes())
+        });
+        Write { command, fence: fence.map(Box::new), idempotency, refusal: self.refusal }
+    }
+}
+
+impl NamespacedKey {
+    /// Returns the scope of a request whose first key this is, or of the operation of a batch at `position`.
+    pub(crate) fn scope(&self, position: Option<usize>) -> RecordScope<'_> {
+        RecordScope { namespace: &self.namespace, first_key: &self.key, position }
+    }
+}
 
 /// The refusal of a request whose user is over its rate limit. The router stores it in the extensions of a
 /// request with an idempotency key, because that request may still get a stored result.
@@ -39,7 +131,7 @@ impl FromRequestParts<AppState> for Idempotency {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
-        Ok(Self(parse_idempotency_key(parts, &DataRequest::of(parts)?.caller)?))
+        Ok(Self::parse(parts, &DataRequest::of(parts)?.caller)?)
     }
 }
 
@@ -60,11 +152,10 @@ pub(crate) fn is_idempotent(route: &HttpRoute, request: &Parts) -> bool {
         && route.accepts_header(IDEMPOTENCY_KEY.as_str())
 }
 
-/// Returns the request's idempotency key, scoped to the caller.
-pub(crate) fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<Option<IdempotencyKey>> {
-    let valid_until_ms = request.headers.get(VALID_UNTIL).map(parse_valid_until).transpose()?;
+fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<Option<IdempotencyKey>> {
+    let valid_until = request.headers.get(VALID_UNTIL).map(parse_valid_until).transpose()?;
     let Some(value) = request.headers.get(IDEMPOTENCY_KEY) else {
-        return match valid_until_ms {
+        return match valid_until {
             Some(_) => {
                 Err(bad_request("X-Quorate-Valid-Until-Ms needs an Idempotency-Key; send both or neither"))
             }
@@ -85,14 +176,7 @@ pub(crate) fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<
         return Err(bad_request("Idempotency-Key is empty; send a unique value, or omit the header"));
     }
 
-    let refusal = request.extensions.get().map(|OverRateLimit(error)| error.clone());
-    Ok(Some(IdempotencyKey {
-        caller: caller.id(),
-        name: name.to_vec(),
-        valid_until_ms,
-        arguments: None,
-        refusal,
-    }))
+    Ok(Some(IdempotencyKey { caller: caller.id(), name: name.to_vec(), valid_until }))
 }
 
 fn parse_valid_until(value: &HeaderValue) -> Result<ClusterTime> {
@@ -125,7 +209,7 @@ pub(crate) fn add_headers(node: &ClusterNode, response: &mut Response) {
 
 /// Adds the header with the cluster time, if this node knows that time.
 pub(crate) fn add_cluster_time(node: &ClusterNode, response: &mut Response) {
-    if let Some(time_ms) = node.cluster_time_ms() {
+    if let Some(time_ms) = node.cluster_clock().now() {
         response.headers_mut().insert(CLUSTER_TIME, HeaderValue::from(time_ms.as_ms()));
     }
 }

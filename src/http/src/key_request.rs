@@ -13,12 +13,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::errors::invalid_value;
-use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, lock_key};
+use quorate_node::errors::{invalid_value, nothing_written};
+use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, WriteOk, lock_key};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Delete, Tags};
 use quorate_state::map::ValuePart;
@@ -67,7 +66,9 @@ pub(crate) struct KeyWrite {
     pub(crate) condition: Condition,
     fence: Option<Fence>,
     fill: Option<FillToken>,
-    idempotency_key: Option<IdempotencyKey>,
+    idempotency: Idempotency,
+    /// The tags that a `Set` takes over from the entry that it replaces, if the client has requested that.
+    kept_tags: Option<Tags>,
 }
 
 /// The result of a read.
@@ -172,10 +173,10 @@ impl FromRequestParts<AppState> for KeyWrite {
         }
         let fence = parse_fence(&parts.headers, caller, target.key.namespace())?;
         let fill = fill_lease::parse_fill_token(&parts.headers)?;
-        let idempotency_key = idempotency::parse_idempotency_key(parts, caller)?;
+        let idempotency = Idempotency::parse(parts, caller)?;
         let condition = etag::put_condition(&parts.headers)?;
         request.check_route(&app.node, parts)?;
-        Ok(Self { request, condition, fence, fill, idempotency_key })
+        Ok(Self { request, condition, fence, fill, idempotency, kept_tags: None })
     }
 }
 
@@ -196,54 +197,78 @@ impl Input for KeyWrite {
 }
 
 impl KeyWrite {
-    /// Executes the write. With a fill token, a touch renews the fill lease and a delete releases it, and
-    /// neither changes the key.
-    pub(crate) async fn write(self, app: &AppState, edit: WriteOperation) -> ApiResult {
-        let condition = self.condition;
-        let has_conditions =
-            self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None;
-        match (self.fill.filter(|_| !has_conditions), &edit) {
-            (Some(token), WriteOperation::Touch(ttl_ms)) => {
-                return self.renew_lease(app, token, *ttl_ms).await;
+    /// Executes the write.
+    pub(crate) async fn write(self, app: &AppState, operation: WriteOperation) -> ApiResult {
+        if let Some(token) = self.fill {
+            return Box::pin(self.write_with_fill_token(app, operation, token)).await;
+        }
+
+        let KeyRequest { target, caller, deadline, .. } = &self.request;
+        let sent = operation.command(target.key.clone(), self.condition);
+        let command = with_tags(sent.clone(), self.kept_tags.as_ref());
+        caller.check_command(&command)?;
+
+        let write = self.idempotency.write(command, self.fence, target, |digest| {
+            digest.add(&self.kept_tags.is_some());
+            digest.add_command(target, &sent);
+        });
+        respond_to_write(target, &sent, &app.node.write(write, *deadline).await?)
+    }
+
+    /// Makes a `Set` keep the tags of the entry that it replaces. The condition guarantees that they do not
+    /// change before the write.
+    pub(crate) async fn keep_tags(&mut self, app: &AppState) -> Result<()> {
+        let Condition::Version(version) = self.condition else {
+            let detail = "keep_tags requires an If-Match header with the key's current version (its ETag)";
+            return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
+        };
+
+        let read = Read::new(self.request.target.key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+        let entry = match app.node.read(read, self.request.deadline).await {
+            // If the version differs, the write will fail its condition, so the tags do not matter.
+            Ok(found) => found.entry.filter(|entry| entry.version == version),
+            // The write cannot be executed without the tags, but it may have a stored result.
+            Err(error) => {
+                self.idempotency.refusal.get_or_insert(Box::new(nothing_written(error)));
+                None
             }
-            (Some(token), WriteOperation::Delete) => return self.renew_lease(app, token, 0).await,
+        };
+
+        self.kept_tags = Some(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default());
+        Ok(())
+    }
+
+    fn has_conditions(&self) -> bool {
+        self.fence.is_some() || self.idempotency.key.is_some() || self.condition != Condition::None
+    }
+
+    /// With a fill token, a set stores the fetched value. A touch renews the fill lease and a delete releases
+    /// it, and neither changes the key.
+    async fn write_with_fill_token(
+        self,
+        app: &AppState,
+        operation: WriteOperation,
+        token: FillToken,
+    ) -> ApiResult {
+        let command = operation.command(self.request.target.key.clone(), self.condition);
+        match &command {
+            _ if self.has_conditions() => {}
+            Command::Touch(touch) => return self.renew_lease(app, token, touch.ttl_ms).await,
+            Command::Delete(_) => return self.renew_lease(app, token, 0).await,
+            Command::Set(set) => {
+                self.request.caller.check_command(&command)?;
+                let written =
+                    app.node.fill_leases().write_filled(set.clone(), token, self.request.deadline).await?;
+                return respond_to_write(&self.request.target, &command, &written);
+            }
             _ => {}
         }
 
-        let command = edit.command(self.request.target.key.clone(), condition);
-        self.request.caller.check_command(&command)?;
-
-        let mut is_stored = false;
-        let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
-            (None, None, None, _) => app.node.write(command.clone(), self.request.deadline).await?,
-            (fence, None, Some(key), _) => {
-                let writing =
-                    app.node.write_idempotent(command.clone(), fence.as_ref(), key, self.request.deadline);
-                let result = writing.await?;
-                is_stored = result.is_stored;
-                result.written
-            }
-            (Some(fence), None, None, _) => {
-                app.node.locks().write_fenced(vec![command.clone()], fence, self.request.deadline).await?
-            }
-            (None, Some(token), None, Command::Set(set)) if condition == Condition::None => {
-                app.node.fill_leases().write_filled(set.clone(), token, self.request.deadline).await?
-            }
-            (_, Some(_), ..) => {
-                return Err(bad_request(
-                    "X-Quorate-Fill (a cache fill token) is only allowed on a PUT, a touch or a DELETE without \
-                        If-Match, If-None-Match, X-Quorate-Fence or Idempotency-Key",
-                )
-                .into());
-            }
-        };
-
-        let meta = ResponseMeta::from_write(&result);
-        let response = match response::from_write(&self.request.target, &command, &result) {
-            Ok(response) => response.into_response(&meta),
-            Err(rejected) => Ok((meta.headers(), ApiError(rejected)).into_response()),
-        };
-        idempotency::marked(response, is_stored)
+        Err(bad_request(
+            "X-Quorate-Fill (a cache fill token) is only allowed on a PUT, a touch or a DELETE without \
+                If-Match, If-None-Match, X-Quorate-Fence or Idempotency-Key",
+        )
+        .into())
     }
 
     /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.
@@ -268,7 +293,7 @@ impl KeyWrite {
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
     pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, tags: Tags) -> ApiResult {
         let condition = self.condition;
-        if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
+        if self.has_conditions() {
             return Err(bad_request(
                 "a PUT with `absent: true` (negative caching) cannot be combined with If-Match, \
                     If-None-Match, X-Quorate-Fence or Idempotency-Key",
@@ -284,6 +309,23 @@ impl KeyWrite {
             .await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
+}
+
+/// Gives the value of a `Set` these tags, if there are any.
+fn with_tags(mut command: Command, tags: Option<&Tags>) -> Command {
+    if let (Command::Set(set), Some(tags)) = (&mut command, tags) {
+        set.content = set.content.clone().tagged(tags.clone());
+    }
+    command
+}
+
+fn respond_to_write(target: &NamespacedKey, command: &Command, written: &WriteOk) -> ApiResult {
+    let meta = ResponseMeta::from_write(written);
+    let response = match response::from_write(target, command, written) {
+        Ok(response) => response.into_response(&meta),
+        Err(rejected) => Ok((meta.headers(), ApiError(rejected)).into_response()),
+    };
+    idempotency::marked(response, written.is_stored)
 }
 
 pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRead) -> Result<ReadOutcome> {

@@ -1,5 +1,5 @@
-//! The node API that the protocol adapters (HTTP and RESP) call: reads, writes, scans and imports, and the
-//! accessors of the node's components.
+//! The node API that the protocol adapters (HTTP and RESP) call: reads, scans and imports, and the
+//! accessors of the node's components. The writes are in `write_api.rs`.
 //!
 //! A call times out at its deadline, unless progress has extended it (see [`Deadline`]). Errors state
 //! whether the request may have been applied.
@@ -19,7 +19,7 @@ use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::task_supervision::TaskMonitor;
 use quorate_state::backup::ImportChunk;
-use quorate_state::command::{Command, Condition, Invalidation, Reply};
+use quorate_state::command::{Condition, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::{AccessKind, Protocol, RequestStats, SlowLog};
@@ -32,9 +32,9 @@ use crate::features::read_through::Loaders;
 use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{
-    Acknowledge, BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror,
-    Namespaces, Node, NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage,
-    Scope, Scripts, TransferCharge, UserSettings, Users, Watches, WriteOk,
+    BlockedKeys, ClusterClock, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror,
+    Namespaces, Node, NodeInner, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope,
+    Scripts, TransferCharge, UserSettings, Users, Watches,
 };
 
 impl Node {
@@ -62,6 +62,7 @@ impl Node {
                 users.clone(),
                 functions.clone(),
             ),
+            cluster_clock: Arc::new(ClusterClock::new(requests.router.clone(), metadata_store.clone())),
             scripts: Scripts::new(storage.clone(), metadata_store.clone()),
             watches: Watches::new(requests.clone()),
             blocked_keys: BlockedKeys::new(storage.clone(), requests.clone()),
@@ -123,66 +124,6 @@ impl Node {
     /// `not-ready` if the node has no cluster metadata yet, or the key's slot has no owner.
     pub fn group_of(&self, key: &Key) -> Result<GroupId> {
         self.inner.requests.router.group_of(key.slot())
-    }
-
-    /// Executes one write on the leader of the key's group, and returns after it is committed and applied.
-    ///
-    /// A command that the state machine rejects, for example because its condition is not met, is no error:
-    /// its reply is `Reply::Rejected`.
-    ///
-    /// # Errors
-    /// Check [`Error::outcome`] before retrying, because `timeout` and `no-leader` occur with both outcomes.
-    ///
-    /// If the outcome is *not applied*, the write had no effect and never will have, so it is safe to retry:
-    /// - `rate-limited`, `queue-full`, `quota-exceeded`, `disk-full` or `too-large`: a limit was reached.
-    /// - `no-leader`, `not-ready` or `moving`: no leader that owns the key's slot accepted the write in time.
-    /// - `timeout`: transactions kept the keys locked, or kept changing them, until the deadline.
-    /// - `bad-request`: the command has no key.
-    ///
-    /// If the outcome is *unknown*, the write may have been applied, or may be applied after this call
-    /// returns. Retrying may apply it twice.
-    /// - `timeout` or `no-leader`: the write was sent to a leader, and its result could not be recovered
-    ///   before the deadline.
-    /// - `internal`: a bug, or a malformed response.
-    pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        self.inner.requests.write(&command, Acknowledge::AfterCommit, deadline).await
-    }
-
-    /// Executes independent writes, and returns after they are committed and applied. This is a pipeline with
-    /// [`Order::PerGroup`], each of whose commands gets a result.
-    pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
-        let written = self.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, deadline).await;
-        assert_eq!(written.results.len(), writes.len(), "invariant 11: each write gets its own result");
-        written.results
-    }
-
-    /// Executes the commands of a pipeline, or only a prefix of them, in which case the result says why it
-    /// stopped. They may include reads and transactions, and each fails individually.
-    ///
-    /// [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data
-    /// or is in a `sync` namespace (one whose writes are on the disks of a majority before they are
-    /// acknowledged).
-    pub async fn write_pipeline(
-        &self,
-        writes: &[Command],
-        order: Order,
-        acknowledge: Acknowledge,
-        deadline: Instant,
-    ) -> Completed<WriteOk> {
-        let requests = &self.inner.requests;
-
-        let mut written = if let [command] = writes {
-            Completed { results: vec![requests.write(command, acknowledge, deadline).await], stop: None }
-        } else {
-            requests.write_pipeline(writes, order, acknowledge, deadline).await
-        };
-
-        // A refused write with an idempotency key may have a stored result from an earlier attempt, which
-        // replaces the refusal.
-        if written.results.iter().any(Result::is_err) {
-            Box::pin(requests.replay_refused(writes, &mut written.results, deadline)).await;
-        }
-        written
     }
 
     /// Executes one read.
@@ -536,6 +477,11 @@ impl Node {
     /// Returns the component that reads and writes the cluster metadata.
     pub fn metadata_store(&self) -> &Arc<MetadataStore> {
         &self.inner.metadata_store
+    }
+
+    /// Returns the source of the cluster time.
+    pub fn cluster_clock(&self) -> &Arc<ClusterClock> {
+        &self.inner.cluster_clock
     }
 
     /// Returns the TLS settings.

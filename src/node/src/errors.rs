@@ -73,7 +73,8 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::WrongType
         | Rejection::IdempotencyKeyReused
         | Rejection::IdempotencyBudgetFull { .. }
-        | Rejection::RequestExpired
+        | Rejection::RequestExpired { .. }
+        | Rejection::Skipped
         | Rejection::EarlierWriteNotStored
         | Rejection::ResultNotStored
         | Rejection::InvalidArgument(_)

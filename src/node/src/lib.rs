@@ -49,11 +49,13 @@ pub mod slot_ring;
 pub mod storage;
 pub mod txn;
 mod txn_api;
+mod write_api;
 pub mod writes;
 
 use std::fmt;
 use std::sync::Arc;
 
+pub use catalog::cluster_clock::ClusterClock;
 pub use catalog::functions::Functions;
 pub use catalog::name_resolution::NameResolution;
 pub use catalog::namespaces::Namespaces;
@@ -62,9 +64,9 @@ use catalog::store::MetadataStore;
 pub use catalog::users::{TokenRequest, UserSettings, Users};
 pub use features::blocked_keys::BlockedKeys;
 pub use features::fill_leases::{FillAttempt, FillLease, FillLeases, FillOptions, FillToken};
-pub use features::idempotency::{BatchWrite, IdempotentOk};
+pub use features::idempotent_batch::IdempotentBatch;
 pub use features::import::ImportCounts;
-pub use features::locks::{LockAcquisition, LockInfo, LockResult, LockWaiter, Locks, lock_key, was_released};
+pub use features::locks::{LockInfo, LockResult, LockWaiter, Locks, lock_key, was_released};
 pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use features::mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
@@ -92,7 +94,7 @@ pub use quorate_transport::peer::PeerState;
 use quorate_transport::tls::Security;
 pub use reads::heavy_read::RangeReader;
 pub use reads::{KeyCount, Scan, ScanPage, Scope};
-pub use request_types::{Acknowledge, Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
+pub use request_types::{Acknowledge, Completed, Few, Order, Read, ReadOk, Stop, Write, WriteOk};
 use requests::Requests;
 use storage::Storage;
 pub use storage::identity::{set_aside_removed_node, stored_node};
@@ -122,6 +124,7 @@ struct NodeInner {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     metadata_store: Arc<MetadataStore>,
+    cluster_clock: Arc<ClusterClock>,
     namespaces: Namespaces,
     users: Arc<Users>,
     scripts: Scripts,

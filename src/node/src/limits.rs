@@ -371,3 +371,6 @@ pub const SCRIPTS_PER_USER_MAX: usize = 4096;
 pub const SCRIPT_LOAD_ATTEMPTS_MAX: usize = 64;
 /// How long a cluster keeps a script after it was last loaded.
 pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How far the cluster time may be behind a time that a group remembers before it is advanced, in ms. The
+/// clocks of the groups drift, and the nodes' estimates of them differ, by much less than this.
+pub const CLUSTER_TIME_LAG_MS_MAX: u64 = 500;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_api::error::Result;
+use quorate_api::error::{Error, Result};
 use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::GroupTime;
-use quorate_state::command::{Condition, Reply};
+use quorate_state::command::{Command, Condition, Fence, Guarded, IdempotentRequest, Reply};
 use quorate_state::map::{Entry, KeyRead, Revision, ValuePart};
 
 pub use quorate_config::Consistency;
@@ -94,6 +94,42 @@ impl ReadOk {
     }
 }
 
+/// A client's write. A [`Command`] converts into one without a fence and without an idempotency key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Write {
+    /// The command. With a fence or an idempotency key, it must be a command on keys, a transaction or a
+    /// branch.
+    pub command: Command,
+    /// If set, the write is executed only while this lock has this fencing token.
+    pub fence: Option<Box<Fence>>,
+    /// The request that the client's [idempotency key](quorate_api::idempotency::IdempotencyKey) names. If
+    /// set, the write is executed at most once, and every copy of the request gets its result.
+    pub idempotency: Option<Box<IdempotentRequest>>,
+    /// Set if this copy must not be executed, for example because its user is over a rate limit. It gets the
+    /// stored result if there is one, and otherwise this error.
+    pub refusal: Option<Box<Error>>,
+}
+
+impl From<Command> for Write {
+    fn from(command: Command) -> Self {
+        Self { command, fence: None, idempotency: None, refusal: None }
+    }
+}
+
+impl Write {
+    /// Returns the command for the log, and the refusal.
+    pub(crate) fn into_command(self) -> (Command, Option<Error>) {
+        let Self { command, fence, idempotency, refusal } = self;
+
+        // A request that changes nothing can simply be executed again, so it takes no memory for a record.
+        let request = idempotency.filter(|_| command.written_keys().next().is_some());
+        let is_guarded = fence.is_some() || request.is_some();
+        let command =
+            if is_guarded { Command::Guarded(Guarded::new(command, fence, request)) } else { command };
+        (command, refusal.map(|refusal| *refusal))
+    }
+}
+
 /// The order in which the writes of a pipeline take effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
@@ -165,4 +201,13 @@ pub struct WriteOk {
     pub time_ms: GroupTime,
     /// The reply to the write command.
     pub reply: Reply,
+    /// Whether an idempotency record has the result, so that every copy of the request gets the same one.
+    pub is_stored: bool,
+}
+
+impl WriteOk {
+    /// Creates a result that is not stored.
+    pub fn new(group: GroupId, time_ms: GroupTime, reply: Reply) -> Self {
+        Self { group, time_ms, reply, is_stored: false }
+    }
 }

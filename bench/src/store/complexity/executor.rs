@@ -10,10 +10,13 @@ use quorate_commands::planners::{find, find_step};
 use quorate_commands::protocol::Value;
 use quorate_primitives::Few;
 use quorate_primitives::key::Key;
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::time::{GroupTime, UnixTime};
-use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
+use quorate_state::command::{
+    BatchBuilder, Command, Flush, Guarded, IdempotencyRecord, RecordTerms, Rejection, Reply,
+};
 use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
 
 /// The group time in every log entry. It stands still, so that no TTL runs out.
@@ -76,10 +79,12 @@ impl Executor {
             Plan::Write { mut commands, builder } => {
                 // In a server, the node fills in the memory budget of an idempotent command. Here it is
                 // unlimited.
-                if let [Command::Idempotent(once)] = &mut commands[..] {
-                    once.request.budget_bytes = u64::MAX;
+                if let [Command::Guarded(Guarded { request: Some(request), .. })] = &mut commands[..] {
+                    request.terms =
+                        RecordTerms { ttl_ms: IDEMPOTENCY_TTL_MS, budget_bytes: u64::MAX, ..request.terms };
                 }
-                builder.build(&context, commands.iter().map(|command| self.write(command)).collect())
+                builder
+                    .build(&context, commands.iter().map(|command| self.write_unwrapped(command)).collect())
             }
             Plan::Pop(pops, nothing) => {
                 let mut replies = pops
@@ -107,6 +112,16 @@ impl Executor {
             _ => None,
         };
         ReadResult { entry, time_ms: GroupTime::from_ms(TIME_MS) }
+    }
+
+    /// Like [`Self::write`], but converts a stored result to the reply of its command, as a node does.
+    fn write_unwrapped(&mut self, command: &Command) -> Applied {
+        let mut applied = self.write(command);
+        if let (Command::Guarded(guarded), Reply::Stored(record)) = (command, &applied.reply) {
+            let record = IdempotencyRecord::decode(record.clone()).expect("a new record decodes");
+            applied.reply = guarded.shape.reply(record.result);
+        }
+        applied
     }
 
     fn write(&mut self, command: &Command) -> Applied {
@@ -173,7 +188,7 @@ impl Executor {
         match find(&arguments[0]).unwrap().plan(&self.context, &arguments[1..]).unwrap() {
             Plan::Read { reads, .. } => reads.into_iter().map(get).collect(),
             Plan::Write { commands, .. } if commands.iter().any(Command::may_be_too_costly) => Vec::new(),
-            Plan::Write { commands, .. } if matches!(commands[..], [Command::Idempotent(_)]) => Vec::new(),
+            Plan::Write { commands, .. } if matches!(commands[..], [Command::Guarded(_)]) => Vec::new(),
             Plan::Write { commands, .. } => commands
                 .into_iter()
                 .flat_map(

@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::idempotency::IdempotencyKey;
+use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Fence, FillLease, FillOptions, LockAcquisition, LockResult, Read, lock_key};
+use quorate_node::{Fence, FillLease, FillOptions, LockResult, Read, Write, lock_key};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_state::command::{
-    Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
+    AcquireLock, Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
 };
 use quorate_state::map::ValuePart;
 use rand::Rng;
@@ -261,31 +261,30 @@ async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shar
 async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
     let Ok(lock) = lock_key(NAMESPACE, b"job") else { return };
     let ttl_ms = LEASE_MS;
-    let wait_until = Instant::now();
-    let owner = owner.to_string();
-    let request = LockAcquisition { key: lock.clone(), owner, ttl_ms, wait_until };
-    let taken = node.locks().acquire(&request, Instant::now() + REQUEST_TIMEOUT).await;
+    let acquire = AcquireLock { key: lock.clone(), owner: owner.to_string(), ttl_ms };
+    let taken = node.locks().try_acquire(acquire, Instant::now() + REQUEST_TIMEOUT).await;
     let Ok(LockResult::Acquired(grant)) = taken else { return };
     sleep(duration).await;
     let suffix = Bytes::from(format!("{} ", grant.fence));
     let content = Content::Text;
     let append =
         Append { key: key("log"), suffix, content, len_max: LOG_BYTES_MAX, condition: Condition::None };
-    let fence = Fence { lock, number: grant.fence };
+    let fence = Some(Box::new(Fence { lock, number: grant.fence }));
     // The final check of the log covers the result.
-    let _ = node
-        .locks()
-        .write_fenced(vec![Command::Append(append)], &fence, Instant::now() + REQUEST_TIMEOUT)
-        .await;
+    let _ =
+        node.write(Write { fence, ..Command::Append(append).into() }, Instant::now() + REQUEST_TIMEOUT).await;
 }
 
 /// Sends an increment with an idempotency key, possibly as a retry.
 async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
     let incr = Incr { key: key("hits"), by: 1, init: Some(0), ttl_ms: None, condition: Condition::None };
-    let request = IdempotencyKey { caller: 0, name: number.to_string().into(), ..Default::default() };
-    let done =
-        node.write_idempotent(Command::Incr(incr), None, &request, Instant::now() + REQUEST_TIMEOUT).await;
-    if done.is_ok_and(|done| matches!(done.written.reply, Reply::Written(_))) {
+    let name = IdempotencyKey { name: number.to_string().into(), ..Default::default() };
+    let idempotency =
+        Some(name.request(RecordScope { namespace: "default", first_key: &incr.key, position: None }, b""));
+
+    let write = Write { idempotency, ..Command::Incr(incr).into() };
+    let done = node.write(write, Instant::now() + REQUEST_TIMEOUT).await;
+    if done.is_ok_and(|done| matches!(done.reply, Reply::Written(_))) {
         shared.lock().acknowledged[number] = true;
     }
 }

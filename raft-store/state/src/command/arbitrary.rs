@@ -178,15 +178,9 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),
         2 => (key(), 0..3u8, 0..2u8, prop::collection::vec(keyed(), 0..3)).prop_map(|(key, id, request, then)| {
             let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
-            let request = Box::new(IdempotentRequest {
-                record_key: key.idempotency_record(0, &[id]),
-                digest: [request; 16],
-                valid_until_ms: None,
-                ttl_ms: 500,
-                budget_bytes: u64::MAX,
-                group: 1,
-            });
-            Command::Idempotent(Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch })
+            let mut request = IdempotentRequest::new(key.idempotency_record(0, &[id]), [request; 16], None);
+            request.terms = RecordTerms { ttl_ms: 500, budget_bytes: u64::MAX, free_bytes: 0, group: 1 };
+            Command::Guarded(Guarded::new(Command::Branch(branch), None, Some(Box::new(request))))
         }),
     ]
 }

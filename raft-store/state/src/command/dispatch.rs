@@ -13,7 +13,7 @@ use quorate_primitives::limits::BATCH_COMMANDS_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Command, Condition, Idempotent, Prepare, Rejection, Reply, Set};
+use super::{Command, Condition, Guarded, Prepare, Rejection, Reply, Set};
 use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
 
@@ -218,7 +218,7 @@ impl Command {
     pub fn compared(&self) -> &[(Key, Condition)] {
         match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) => &txn.watched,
-            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => &branch.compared,
+            Self::Branch(branch) | Self::Guarded(Guarded { branch, .. }) => &branch.compared,
             _ => &[],
         }
     }
@@ -228,9 +228,7 @@ impl Command {
     pub fn nested(&self) -> impl Iterator<Item = &Self> + Clone {
         let (first, second): (&[Self], &[Self]) = match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) => (&txn.commands, &[]),
-            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => {
-                (&branch.then, &branch.otherwise)
-            }
+            Self::Branch(branch) | Self::Guarded(Guarded { branch, .. }) => (&branch.then, &branch.otherwise),
             _ => (&[], &[]),
         };
         first.iter().chain(second)
@@ -377,8 +375,7 @@ impl Command {
     /// this weight, so that commands cannot create keys faster than expired ones are removed.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Branch(branch) => branch.max_branch_len().max(1),
-            Self::Idempotent(once) => once.branch.max_branch_len() + 1,
+            Self::Branch(branch) | Self::Guarded(Guarded { branch, .. }) => branch.max_branch_len().max(1),
             Self::CopySlots(copy) => copy.keys.len().max(1),
             Self::Import(import) => import.keys.len().max(1),
             other => other.nested().count().max(1),

@@ -2,38 +2,58 @@
 //! key (`docs/design/idempotency.md`). A client may send such a request several times. The first *copy*
 //! that arrives is executed, and the later ones get the result from the record.
 //!
-//! A record is an entry with a TTL in an internal namespace. It is in the slot of its request's first key,
-//! so snapshots and slot migrations carry it like any other entry.
+//! ```text
+//! record   stated time u64, digest 16 bytes, pool u8, group, group time, result
+//! ```
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
 use quorate_primitives::key::Key;
-use quorate_primitives::limits::{IDEMPOTENCY_RECORD_DIVISOR, VALUE_BYTES_CEILING};
+use quorate_primitives::limits::{
+    IDEMPOTENCY_RECORD_DIVISOR, IDEMPOTENCY_SMALL_RECORD_BYTES_MAX, VALUE_BYTES_CEILING,
+};
 use quorate_primitives::time::{ClusterTime, GroupTime};
 use quorate_primitives::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::reply::decompress_reply;
-use super::{Condition, Content, Expiry, Rejection, ReplicatedCommand, Reply, Set, put_reply, reply};
-use crate::map::{KeyLocation, TtlMap};
+use super::{Condition, Rejection, Reply, put_reply, reply};
+use crate::map::{KeyLocation, RecordPool, RequestKind, TtlMap};
 
-/// The identity of a request with an idempotency key, and the limits with which its record is stored.
-///
-/// The last three fields come from the node that has received this copy of the request. They are part of
-/// the command, so every replica applies it alike, whatever its own settings are.
+/// The digest of a record that matches every request. A [skipped](super::Guarded::skip) operation has it,
+/// because the node may have refused that operation before it knew its command.
+pub(super) const ANY_DIGEST: [u8; 16] = [0xFF; 16];
+
+/// A request with an idempotency key, as its group sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotentRequest {
     /// The internal key of the record; see [`Key::idempotency_record`].
     pub record_key: Key,
     /// A digest of what the client has sent, to detect that an idempotency key is used for another request.
     pub digest: [u8; 16],
-    /// When the request stops being valid, if the client has stated that. It is in ms of cluster time,
-    /// which is the replicated clock of the meta group (the group that stores the cluster's metadata).
-    pub valid_until_ms: Option<ClusterTime>,
-    /// How long a new record is kept, in ms of group time, which is the replicated clock of this group.
+    /// The *stated time*, at which the request stops being valid, if the client has given one.
+    pub valid_until: Option<ClusterTime>,
+    /// In a batch, the key of the record of the previous operation on the same key. This request runs only if
+    /// that record exists. Otherwise another copy of the batch could execute that operation after this one.
+    pub follows: Option<Key>,
+    /// Whether the client's node tries again if the request finds a distributed lock taken. That result is
+    /// then not stored, so that the next attempt can still succeed. The node clears this flag for its last
+    /// attempt.
+    pub waits_for_lock: bool,
+    /// The limits of the record, which the node sets whenever it sends the request to its group.
+    pub terms: RecordTerms,
+}
+
+/// The limits with which a record is stored. They come from the node that has received this copy of the
+/// request. They are part of the command, so every replica applies it alike, whatever its own settings are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordTerms {
+    /// How long a new record is kept.
     pub ttl_ms: u64,
-    /// The memory that all idempotency records of the group may use, in bytes.
+    /// The memory that the records of the group may use even in a full cache.
     pub budget_bytes: u64,
+    /// The group's part of the free memory of its nodes, which short-lived records may use too.
+    pub free_bytes: u64,
     /// The group that every response to the request names, even after the record's slot has moved.
     pub group: GroupId,
 }
@@ -41,12 +61,49 @@ pub struct IdempotentRequest {
 /// The stored result of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyRecord {
-    /// See [`IdempotentRequest::group`].
+    /// See [`RecordTerms::group`].
     pub group: GroupId,
-    /// The group time at which the request was executed, in ms. The times in `result` are on the same clock.
+    /// When the request was executed. The times in `result` are on the same clock.
     pub time_ms: GroupTime,
     /// A [`Reply::Branched`], or the rejection of the whole request.
     pub result: Reply,
+}
+
+/// The fields at the beginning of an encoded record, which have a fixed size.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RecordHead {
+    /// The stated time, or zero if the request has none.
+    pub(crate) valid_until: ClusterTime,
+    digest: [u8; 16],
+    pub(crate) pool: RecordPool,
+}
+
+impl RecordHead {
+    const BYTES: usize = 25;
+
+    /// Reads the head of a record. A record that is too short gets the default, so that it stops no replica.
+    pub(crate) fn read(record: &[u8]) -> Self {
+        let fields =
+            record.split_first_chunk().and_then(|(time, rest)| Some((time, rest.split_first_chunk()?)));
+        let Some((time, (digest, [pool, ..]))) = fields else { return Self::default() };
+
+        let pool = match pool {
+            1 => RecordPool::Surplus,
+            2 => RecordPool::LockReserve,
+            _ => RecordPool::Budget,
+        };
+        Self { valid_until: ClusterTime::from_ms(u64::from_le_bytes(*time)), digest: *digest, pool }
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.valid_until.as_ms());
+        out.extend_from_slice(&self.digest);
+        out.push(match self.pool {
+            RecordPool::Budget => 0,
+            RecordPool::Surplus => 1,
+            RecordPool::LockReserve => 2,
+        });
+    }
 }
 
 impl IdempotencyRecord {
@@ -56,8 +113,7 @@ impl IdempotencyRecord {
     /// If the record is malformed.
     pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(encoded);
-        let _valid_until_ms = input.u64()?;
-        let _digest: [u8; 16] = input.value()?;
+        input.take(RecordHead::BYTES)?;
         let (group, time_ms) = input.value()?;
 
         let mut record = Self { group, time_ms, result: reply(&mut input)? };
@@ -66,12 +122,25 @@ impl IdempotencyRecord {
     }
 }
 
+/// The permission to store a record, which a request gets before it is executed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RecordAdmission {
+    kind: RequestKind,
+    /// A pool that takes the record if that is small.
+    pool: RecordPool,
+}
+
 impl IdempotentRequest {
+    /// Creates a request on its own, outside a batch and without a wait.
+    pub fn new(record_key: Key, digest: [u8; 16], valid_until: Option<ClusterTime>) -> Self {
+        let terms = RecordTerms::default();
+        Self { record_key, digest, valid_until, follows: None, waits_for_lock: false, terms }
+    }
+
     /// Returns the reply to this request, given the value that is stored under its record's key. If the
     /// digests differ, another request has used the same idempotency key, and the reply is a rejection.
     pub fn reply_from(&self, record: Bytes) -> Reply {
-        let digest = record.get(size_of::<u64>()..).and_then(|rest| rest.first_chunk());
-        if digest == Some(&self.digest) {
+        if [self.digest, ANY_DIGEST].contains(&RecordHead::read(&record).digest) {
             Reply::Stored(record)
         } else {
             Reply::Rejected(Rejection::IdempotencyKeyReused)
@@ -80,7 +149,7 @@ impl IdempotentRequest {
 
     /// Returns the size of the largest record that is stored, in bytes.
     pub fn record_bytes_max(&self) -> usize {
-        (self.budget_bytes / IDEMPOTENCY_RECORD_DIVISOR).min(VALUE_BYTES_CEILING as u64) as usize
+        (self.terms.budget_bytes / IDEMPOTENCY_RECORD_DIVISOR).min(VALUE_BYTES_CEILING as u64) as usize
     }
 
     /// Returns the reply from the request's record, or `None` if there is no record.
@@ -105,62 +174,102 @@ impl IdempotentRequest {
         Ok(found.map(|found| found.to_entry().value))
     }
 
-    /// Checks that a request without a record may be executed: it is still valid, and there is memory for
-    /// its record. With `uses_reserve`, the record may use the memory that is reserved for deletes and lock
-    /// operations.
-    pub(super) fn admit(&self, uses_reserve: bool, map: &TtlMap) -> Result<(), Rejection> {
+    /// Checks that a request without a record may be executed: it is still valid, it is next in its batch,
+    /// and there is memory for its record.
+    pub(super) fn admit(&self, kind: RequestKind, map: &TtlMap) -> Result<RecordAdmission, Rejection> {
         // A missing record may also mean that an earlier copy was executed and its record has expired. The
-        // group remembers the latest `valid_until_ms` of all expired records, so a request with a later one
-        // is certainly new. Any other request with a validity must be refused.
-        let expired_until_ms = map.keyspace.expired_requests_until_ms(KeyLocation::of(&self.record_key));
-        if self.valid_until_ms.is_some_and(|until_ms| until_ms <= expired_until_ms)
-            && !mutant!(AcceptExpiredCopy)
-        {
-            return Err(Rejection::RequestExpired);
+        // group remembers the latest stated time of all expired records, so a request with a later one is
+        // certainly new. Any other request with a stated time must be refused.
+        if let Some(valid_until) = self.valid_until {
+            let remembered = map.keyspace.expired_requests_until_ms(KeyLocation::of(&self.record_key));
+            if valid_until <= remembered && !mutant!(AcceptExpiredCopy) {
+                return Err(Rejection::RequestExpired { remembered });
+            }
         }
 
-        map.keyspace.check_idempotency_budget(self.record_key.namespace(), self.budget_bytes, uses_reserve)
-    }
-
-    /// Stores the result of the request, which was executed at `time_ms`, and returns the reply. If the
-    /// result is too large, the record contains `Rejection::ResultNotStored` instead, and the result itself
-    /// is returned.
-    pub(super) fn store(&self, time_ms: GroupTime, result: Reply, map: &mut TtlMap) -> Reply {
-        // `mutant!` marks a seeded bug, which is active only in tests that must detect it.
-        mutant!(SkipDeduplication => return Reply::Stored(self.encode(time_ms, &result)));
-        mutant!(UnstoredRefusal => if is_refusal(&result) { return Reply::Stored(self.encode(time_ms, &result)) });
-
-        let fits = |bytes: usize| bytes <= self.record_bytes_max();
-        let record = fits(result.data_bytes()).then(|| self.encode(time_ms, &result));
-        let (value, reply) = match record.filter(|record| fits(record.len())) {
-            Some(record) => (record.clone(), Reply::Stored(record)),
-            None => (self.encode(time_ms, &Reply::Rejected(Rejection::ResultNotStored)), result),
+        let owner = self.record_key.namespace();
+        let Some(pool) = map.pool_with_space(owner, kind, &self.terms, 0) else {
+            return Err(map.budget_full(owner, kind, &self.terms));
         };
 
-        let key = self.record_key.clone();
-        let expiry = Expiry::AfterMs(self.ttl_ms);
-        let set = Set { key, value, content: Content::Octets, expiry, condition: Condition::None };
-        let stored = set.apply(map);
-        debug_assert!(stored.is_ok(), "the group owns the record's slot, and its size is limited");
-        reply
+        if let Some(earlier) = &self.follows
+            && map.admit(KeyLocation::of(earlier), Condition::None)?.is_none()
+        {
+            return Err(Rejection::EarlierWriteNotStored);
+        }
+        Ok(RecordAdmission { kind, pool })
     }
 
-    /// Encodes a record. It begins with `valid_until_ms`, which the keyspace reads when the record expires.
-    pub(crate) fn encode(&self, time_ms: GroupTime, result: &Reply) -> Bytes {
+    /// Returns the record of a result, or `None` if that does not fit into the memory for records.
+    fn fitting_record(
+        &self,
+        admission: RecordAdmission,
+        time_ms: GroupTime,
+        result: &Reply,
+        map: &TtlMap,
+    ) -> Option<Bytes> {
+        if result.data_bytes() > self.record_bytes_max() {
+            return None;
+        }
+        let record = self.encode(admission.pool, time_ms, result);
+
+        // A small record may overdraw its pool. Otherwise the last request before a refusal would lose its
+        // result, however small that is.
+        if record.len() <= IDEMPOTENCY_SMALL_RECORD_BYTES_MAX {
+            return Some(record);
+        }
+        if record.len() > self.record_bytes_max() {
+            return None;
+        }
+
+        let owner = self.record_key.namespace();
+        let pool = map.pool_with_space(owner, admission.kind, &self.terms, record.len() as u64)?;
+        Some(if pool == admission.pool { record } else { self.encode(pool, time_ms, result) })
+    }
+
+    /// Returns the record of a request that was executed at `time_ms`, and the reply. The request has taken
+    /// effect, so it always gets a record. If the result does not fit, the record is only a *marker*, which
+    /// contains `Rejection::ResultNotStored`, and the reply is the result itself.
+    pub(super) fn record_of(
+        &self,
+        admission: RecordAdmission,
+        time_ms: GroupTime,
+        result: Reply,
+        map: &TtlMap,
+    ) -> (Bytes, Reply) {
+        match self.fitting_record(admission, time_ms, &result, map) {
+            Some(record) => (record.clone(), Reply::Stored(record)),
+            None => {
+                (self.encode(admission.pool, time_ms, &Reply::Rejected(Rejection::ResultNotStored)), result)
+            }
+        }
+    }
+
+    /// Stores a record that [`Self::record_of`] has returned.
+    pub(super) fn store(&self, record: &Bytes, map: &mut TtlMap) {
+        // `mutant!` marks a seeded bug, which is active only in tests that must detect it.
+        mutant!(SkipDeduplication => return);
+        mutant!(UnstoredRefusal => if is_refusal(record) { return });
+
+        map.keyspace.put_record(KeyLocation::of(&self.record_key), record, self.terms.ttl_ms);
+    }
+
+    pub(crate) fn encode(&self, pool: RecordPool, time_ms: GroupTime, result: &Reply) -> Bytes {
         // 64 bytes are an estimate for everything besides the data of the result.
         let mut record = Vec::with_capacity(64 + result.data_bytes());
-        put_u64(&mut record, self.valid_until_ms.unwrap_or(ClusterTime::ZERO).as_ms());
-        record.extend_from_slice(&self.digest);
-        put_value(&mut record, &(self.group, time_ms));
+        let valid_until = self.valid_until.unwrap_or_default();
+        RecordHead { valid_until, digest: self.digest, pool }.put(&mut record);
+        put_value(&mut record, &(self.terms.group, time_ms));
         put_reply(&mut record, result);
         record.into()
     }
 }
 
 #[cfg(feature = "mutants")]
-fn is_refusal(result: &Reply) -> bool {
-    match result {
-        Reply::Branched { replies, .. } => replies.iter().all(is_refusal),
-        other => matches!(other, Reply::Rejected(_)),
-    }
+fn is_refusal(record: &Bytes) -> bool {
+    let is_rejected = |reply: &Reply| matches!(reply, Reply::Rejected(_));
+    IdempotencyRecord::decode(record.clone()).is_ok_and(|record| match &record.result {
+        Reply::Branched { replies, .. } => replies.iter().all(is_rejected),
+        other => is_rejected(other),
+    })
 }

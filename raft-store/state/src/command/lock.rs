@@ -98,13 +98,11 @@ pub struct AcquireLock {
     pub ttl_ms: u64,
 }
 
-impl AcquireLock {
-    /// Returns whether the requesting owner already has the lock.
-    pub(super) fn is_renewal(&self, map: &TtlMap) -> bool {
-        let Ok(Some(found)) = map.admit_string(KeyLocation::of(&self.key), Condition::None) else {
-            return false;
-        };
-        LockValue::of(&found).is_ok_and(|current| current.owner == self.owner)
+impl TtlMap {
+    /// Returns whether `owner` has the lock with this key.
+    pub(super) fn is_lock_owner(&self, lock: &Key, owner: &str) -> bool {
+        let Ok(Some(found)) = self.admit_string(KeyLocation::of(lock), Condition::None) else { return false };
+        LockValue::of(&found).is_ok_and(|current| current.owner == owner)
     }
 }
 

@@ -27,8 +27,8 @@ mod expire;
 mod expiry_option;
 mod fill;
 mod get;
+mod guarded;
 mod hyperloglog;
-mod idempotency;
 mod idempotency_record;
 mod if_then_else;
 mod incr;
@@ -78,9 +78,10 @@ pub use expiry_option::Expiry;
 pub(crate) use fill::fill_token;
 pub use fill::{Fill, RenewFillLease};
 pub use get::Get;
+pub use guarded::{Guarded, ReplyShape, StoreResult};
 pub use hyperloglog::{PfAdd, PfMerge};
-pub use idempotency::{Idempotent, StoreResult};
-pub use idempotency_record::{IdempotencyRecord, IdempotentRequest};
+pub(crate) use idempotency_record::RecordHead;
+pub use idempotency_record::{IdempotencyRecord, IdempotentRequest, RecordTerms};
 pub use if_then_else::Branch;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
@@ -207,8 +208,8 @@ commands! {
     ImportInvalidations,
     /// Purge invalidations that no longer cover any key.
     PurgeInvalidations,
-    /// Execute a request with an idempotency key, and store its reply for retries.
-    Idempotent,
+    /// Execute a request that has an idempotency key, a fence, or both.
+    Guarded,
     /// Store the result of a cross-group transaction that has an idempotency key.
     StoreResult,
     /// Acquire or renew a distributed lock.

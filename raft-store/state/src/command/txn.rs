@@ -12,6 +12,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::WORK_BYTES_MAX;
 
+use super::guarded::AdmittedResult;
 use super::work::TxnWork;
 use super::{
     Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, StoreResult, TxnId,
@@ -84,12 +85,11 @@ impl Txn {
     }
 
     /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes
-    /// all writes.
-    pub(super) fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
+    /// all writes. Returns the idempotency record that the transaction must store, if it has one.
+    pub(super) fn check(&self, map: &TtlMap) -> Result<Option<AdmittedResult<'_>>, Rejection> {
         self.all_keys().try_for_each(|key| map.check_owner(key.slot()))?;
-        if let (_, Some(store)) = self.split_result() {
-            store.check(map)?;
-        }
+        let record = self.split_result().1.map(|store| store.admit(map)).transpose()?;
+
         // Every large value that a command refers to must have arrived completely. Otherwise the commit of
         // a rename could delete its source without writing its destination.
         for id in self.commands.iter().filter_map(Command::staged_id) {
@@ -102,9 +102,10 @@ impl Txn {
             let epochs = &map.namespaces().epochs;
             let is_outdated = epoch < epochs.latest()
                 && self.all_keys().any(|key| epoch < epochs.changed_at(key.namespace()));
-            return if is_outdated { Err(Rejection::VersionMismatch { current: None }) } else { Ok(()) };
+            return if is_outdated { Err(Rejection::VersionMismatch { current: None }) } else { Ok(record) };
         }
-        TxnWork::of(self.commands.iter(), |key| map.scan_bytes(key)).check()
+        TxnWork::of(self.commands.iter(), |key| map.scan_bytes(key)).check()?;
+        Ok(record)
     }
 }
 
@@ -129,9 +130,9 @@ impl ReplicatedCommand for Txn {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        self.check(map)?;
+        let record = self.check(map)?;
 
-        let (commands, store) = self.split_result();
+        let (commands, _) = self.split_result();
         let first_event = map.events().recorded().len();
         let mut replies = map.apply_nested(commands);
 
@@ -139,8 +140,8 @@ impl ReplicatedCommand for Txn {
         // events of the writes above.
         map.events().replace_with_carried(first_event, commands);
 
-        if let Some(store) = store {
-            replies.push(store.completed(&replies, map.time_ms()).apply(None, map));
+        if let Some(record) = record {
+            replies.push(record.store(&replies, map, None));
         }
         Ok(Reply::Many(replies))
     }

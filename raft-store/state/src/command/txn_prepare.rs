@@ -13,6 +13,7 @@ use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
+use super::guarded::AdmittedResult;
 use super::{CommandCodec, Forget, Rejection, ReplicatedCommand, Reply, Txn};
 use crate::map::{Intents, TtlMap};
 use crate::reply_budget::ReplyBudget;
@@ -62,8 +63,13 @@ impl Prepare {
     }
 
     /// Runs the commands as one transaction, in which they share one reply budget.
-    fn run_together(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Reply {
-        let (commands, store) = self.txn.split_result();
+    fn run_together(
+        &self,
+        record: Option<AdmittedResult<'_>>,
+        intents: &mut Intents<'_>,
+        map: &mut TtlMap,
+    ) -> Reply {
+        let (commands, _) = self.txn.split_result();
         let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
 
         // If the transaction has `Notify` commands, their keyspace events replace those of its other
@@ -72,9 +78,8 @@ impl Prepare {
 
         // A request with an idempotency key ends with a command that stores its result for retries. That
         // result includes the replies above.
-        if let Some(store) = store {
-            let store = store.completed(&replies, map.time_ms());
-            replies.push(intents.run(&store, map));
+        if let Some(record) = record {
+            replies.push(record.store(&replies, map, Some(&mut intents.scratch)));
         }
         Reply::Many(replies)
     }
@@ -119,12 +124,12 @@ impl ReplicatedCommand for Prepare {
         if map.owned().1.is_empty() {
             return Err(Rejection::NotOwner);
         }
-        self.txn.check(map)?;
+        let record = self.txn.check(map)?;
         let mut intents = Intents::new(&self.txn, map);
         let reply = if self.is_pipeline {
             self.run_separately(&mut intents, map)?
         } else {
-            self.run_together(&mut intents, map)
+            self.run_together(record, &mut intents, map)
         };
         map.prepare_txn(self, intents)?;
         Ok(reply)

@@ -12,7 +12,7 @@ use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
 
-use super::{Branch, Command, CompareAndSet, Content, Idempotent, Set, Txn};
+use super::{Branch, Command, CompareAndSet, Content, Guarded, Set, Txn};
 
 /// A value is stored compressed only if that saves at least 1/N of its size.
 const MIN_SAVING_DIVISOR: usize = 8;
@@ -71,9 +71,9 @@ impl Command {
                 Some(Self::Txn(Txn { watched: txn.watched.clone(), commands, ..*txn }))
             }
             Self::Branch(branch) => branch.compressed(threshold).map(Self::Branch),
-            Self::Idempotent(once) => {
-                let branch = once.branch.compressed(threshold)?;
-                Some(Self::Idempotent(Idempotent { branch, ..once.clone() }))
+            Self::Guarded(guarded) => {
+                let branch = guarded.branch.compressed(threshold)?;
+                Some(Self::Guarded(Guarded { branch, ..guarded.clone() }))
             }
             _ => None,
         }

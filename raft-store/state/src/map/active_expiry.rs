@@ -33,6 +33,12 @@ pub(super) fn remove_expired(
     txns: &Transactions,
     events: &mut KeyEvents,
 ) {
+    // The idempotency records have the same allowance as the keys, so neither can delay the other.
+    let records = keyspace.records().count_expired(keyspace.time_ms());
+    if records > 0 {
+        keyspace.remove_expired_records(expiry_budget(records, commands));
+    }
+
     let pending = keyspace.expiry_index().count_expired(keyspace.time_ms());
     if pending == 0 {
         return;

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::BytesMut;
-use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::mutant;
 use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::time::GroupTime;
@@ -190,10 +190,7 @@ impl<'a> KeyView<'a> {
 
     #[inline]
     fn may_be_evicted(&self, key: KeyRef<'_>) -> bool {
-        // Idempotency records, the stored results of requests that clients may retry, must last for their
-        // full TTL. They have their own size limit. A bit in the namespace ID marks them.
-        key.namespace & IDEMPOTENCY_RECORDS == 0
-            && (!self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none())
+        !self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none()
     }
 }
 

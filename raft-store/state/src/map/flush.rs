@@ -4,6 +4,7 @@
 //! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes constant
 //! time per slot. Entries are removed individually only in slots that also contain other namespaces or
 //! locked keys. A key that a transaction has locked is hidden at once, and removed when it is unlocked.
+//! Idempotency records are never flushed, because a late copy of their requests would then be executed again.
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
@@ -36,7 +37,7 @@ pub(crate) fn flush(
     let newest = keyspace.version();
     keyspace.next_version();
     let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
-    keyspace.drop_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
+    keyspace.flush_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
     for slot in shared {
         flush_shared(slot, namespace, keyspace, txns);
     }

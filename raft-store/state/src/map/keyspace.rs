@@ -7,6 +7,9 @@
 //! - The *dirty keys*, which have changed during a slot migration and must be copied again.
 //! - The *change feed*, from which watchers are notified.
 //!
+//! The idempotency records are stored apart, in `Records`. The methods that take a key's location pass those
+//! of records on to it, and all others see only the keys.
+//!
 //! The keyspace stores entries but does not decide whether they are visible: that also depends on
 //! transactions and invalidations (see [`KeyView`](super::KeyView)). It does not free large data either,
 //! because that would delay the log. It keeps such data until the caller takes it with `take_dropped`.
@@ -19,20 +22,21 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
-use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
+use quorate_primitives::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX, EXPIRY_TIME_MS_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 
 use super::field_expiry::FieldIndex;
 use super::fill_lease::revoke_fill_lease;
+use super::idempotency::{Records, stated_time_if_expired};
 use super::leaf::{EntrySummary, NewEntry};
 use super::record::{INLINE_VALUE_BYTES_MAX, LargeValue, put_head};
 use super::{
     ChangeFeed, ChangeKind, ChangeRecord, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord,
-    KeyLocation, NamespaceTable, Record, RecordValue, RemovalCause, Revision, SlotSet, SlotTable, Slots,
-    SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
+    KeyLocation, KeyRef, NamespaceTable, Record, RecordValue, RemovalCause, Revision, SlotSet, SlotTable,
+    Slots, SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
 };
 use crate::collection::Collection;
 use crate::command::Content;
@@ -49,6 +53,7 @@ pub struct Keyspace {
     /// The expiry time of every entry that has one, unless a transaction has locked its key.
     expiry_index: ExpiryIndex,
     field_index: FieldIndex,
+    records: Records,
     /// The tables of slots that were migrated or flushed, until they are freed.
     dropped: Vec<Arc<SlotTable>>,
     /// The large values that were removed or replaced, until they are freed.
@@ -98,10 +103,7 @@ pub(crate) struct MapHeader {
     pub(crate) expired_total: u64,
     /// The number of keys evicted since the group was created.
     pub(crate) evicted_total: u64,
-    /// An *idempotency record* stores the result of a request for its retries, and such a request may state
-    /// until when it is valid (`valid_until_ms`). This is the latest such time among the records that have
-    /// expired and been removed, in cluster time. A request without a record whose validity ends no later may
-    /// be a duplicate of one that was executed.
+    /// See [`TtlMap::expired_requests_until_ms`](super::TtlMap::expired_requests_until_ms).
     pub(crate) expired_requests_until_ms: ClusterTime,
     /// The epoch of `owned`, which increases whenever the group's slots change; 0 before the first
     /// assignment.
@@ -153,8 +155,8 @@ impl Dropped {
 pub struct MapStats {
     /// The number of entries, including expired ones that are not removed yet.
     pub keys: u64,
-    /// The bytes of all entries by the map's own accounting: the key, the value and the overhead of each
-    /// entry, and the overhead of each slot in use.
+    /// The bytes of all entries and idempotency records by the map's own accounting: the key, the value and
+    /// the overhead of each, and the overhead of each table in use.
     pub bytes: u64,
     /// The number of entries in `keys` whose expiry time has passed.
     pub expired_pending: u64,
@@ -174,8 +176,8 @@ pub(super) struct ExpiryTimeChange<'a> {
 }
 
 impl Keyspace {
-    pub(super) fn new(header: MapHeader, slots: Slots, expiry_index: ExpiryIndex) -> Self {
-        Self { header, slots, expiry_index, ..Self::default() }
+    pub(super) fn new(header: MapHeader, slots: Slots, records: Slots, expiry_index: ExpiryIndex) -> Self {
+        Self { header, slots, expiry_index, records: Records::unindexed(records), ..Self::default() }
     }
 
     pub(super) fn header(&self) -> &MapHeader {
@@ -186,6 +188,15 @@ impl Keyspace {
         &self.slots
     }
 
+    pub(super) fn records(&self) -> &Records {
+        &self.records
+    }
+
+    /// Returns the bytes of all entries and records.
+    pub(super) fn bytes(&self) -> u64 {
+        self.slots.bytes() + self.records.tables().bytes()
+    }
+
     pub(super) fn expiry_index(&self) -> &ExpiryIndex {
         &self.expiry_index
     }
@@ -194,9 +205,10 @@ impl Keyspace {
         &self.field_index
     }
 
-    /// Builds the field index of a keyspace that was just restored.
-    pub(super) fn index_fields(&mut self) {
+    /// Builds the field index and the indexes of the records, in a keyspace that was just restored.
+    pub(super) fn build_indexes(&mut self) {
         self.field_index = FieldIndex::of(&self.slots, &self.header.owned);
+        self.records.index();
     }
 
     fn reindex_fields(&mut self, at: KeyLocation<'_>, before: Option<GroupTime>, after: Option<GroupTime>) {
@@ -238,12 +250,11 @@ impl Keyspace {
 
     pub(super) fn stats(&self) -> MapStats {
         let keys = self.slots.key_count();
-        let bytes = self.slots.bytes();
         let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
-        let share = u128::from(bytes) * u128::from(expired_pending) / u128::from(keys.max(1));
+        let share = u128::from(self.slots.bytes()) * u128::from(expired_pending) / u128::from(keys.max(1));
         MapStats {
             keys,
-            bytes,
+            bytes: self.bytes(),
             expired_pending,
             expired_pending_bytes: share as u64,
             expired_total: self.header.expired_total,
@@ -261,13 +272,11 @@ impl Keyspace {
         self.slots.usage().all()
     }
 
-    /// Returns the usage of all namespaces without the idempotency records, which clients do not see as keys
-    /// and which are never evicted.
+    /// Returns the usage of all namespaces, except for the internal ones of the meta group.
     pub fn client_usage(&self) -> Usage {
         let usage = self.slots.usage();
-        let internal = usage.iter_from(IDEMPOTENCY_RECORDS);
-        let records = internal.filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
-        usage.all() - records.map(|(_, usage)| usage).sum()
+        let internal = usage.iter_from(IDEMPOTENCY_RECORDS | FILL_LEASES);
+        usage.all() - internal.map(|(_, usage)| usage).sum()
     }
 
     /// Returns the usage of a namespace.
@@ -280,9 +289,52 @@ impl Keyspace {
         self.header.expired_requests_until_ms = self.header.expired_requests_until_ms.max(until_ms);
     }
 
+    /// Returns the group's remembered time. It includes the stated time of the idempotency record `at` as
+    /// soon as that has expired, although the record is removed only later.
+    pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> ClusterTime {
+        let own = self.find(at).map(|found| stated_time_if_expired(&found, self.time_ms()));
+        self.header.expired_requests_until_ms.max(own.unwrap_or_default())
+    }
+
+    /// Stores a new idempotency record, which is kept for `ttl_ms`.
+    pub(crate) fn put_record(&mut self, at: KeyLocation<'_>, record: &Bytes, ttl_ms: u64) {
+        let now_ms = self.time_ms();
+        let stamp = Stamp {
+            version: self.next_version(),
+            expiry_time: Some(now_ms.plus_ms(ttl_ms).min(EXPIRY_TIME_MS_MAX)),
+            created_ms: now_ms,
+            modified_ms: now_ms,
+            is_lock: false,
+        };
+        self.put(at, &stamp, &Content::Octets, RecordValue::Borrowed(record), true);
+    }
+
+    /// Removes an idempotency record, and returns whether it was present. If it has expired, the group
+    /// remembers its stated time. Nothing else raises the remembered time, except for arriving slots.
+    fn remove_record(&mut self, at: KeyLocation<'_>) -> bool {
+        let Some(stated_time) = self.records.remove(at, self.header.time_ms) else { return false };
+        self.raise_expired_requests(stated_time);
+        true
+    }
+
+    /// Removes up to `max` idempotency records that have expired.
+    pub(super) fn remove_expired_records(&mut self, max: usize) {
+        let mut user_key = Vec::new();
+        for item in self.records.expired_items(self.time_ms(), max) {
+            let found = self.records.record_of(item).expect("every item in an expiry index has a record");
+
+            // The key is copied, because it borrows from the record that is about to be removed.
+            user_key.clear();
+            user_key.extend_from_slice(found.record.key.user_key);
+            let key = KeyRef { namespace: found.record.key.namespace, user_key: &user_key };
+            self.remove(KeyLocation { slot: item.slot(), hash: item.hash(), key });
+        }
+    }
+
     /// Returns the record of a key, even if it has expired.
     pub(super) fn find(&self, at: KeyLocation<'_>) -> Option<FoundRecord<'_>> {
-        self.slots.get(at.slot, at.hash, at.key)
+        let tables = if at.key.is_record() { self.records.tables() } else { &self.slots };
+        tables.get(at.slot, at.hash, at.key)
     }
 
     /// Returns the entry of a key, even if it has expired.
@@ -341,7 +393,10 @@ impl Keyspace {
     pub(crate) fn assign(&mut self, epoch: u64, slots: &SlotSet, lost: &SlotSet) {
         if !lost.is_empty() {
             let version = self.next_version();
-            self.drop_slots(lost, version);
+            for slot in lost.iter() {
+                self.slots.record_tombstone(slot, version);
+            }
+            self.discard(lost);
         }
         self.header.epoch = epoch;
         self.header.owned = slots.clone();
@@ -396,10 +451,15 @@ impl Keyspace {
         created: bool,
     ) {
         self.dirty_keys.mark(at);
+        if at.key.is_record() {
+            self.remove_record(at);
+            return self.records.insert(at, stamp, value, &mut self.scratch);
+        }
+
         self.retire(at, Some(content));
         let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
         if old.is_some() && created {
-            self.count_expired(at);
+            self.header.expired_total += 1;
             self.record_removal_as(at, stamp.version.saturating_sub(1), RemovalCause::Expire);
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
@@ -470,6 +530,10 @@ impl Keyspace {
     pub(super) fn remove(&mut self, at: KeyLocation<'_>) -> bool {
         let KeyLocation { slot, hash, key } = at;
         self.dirty_keys.mark(at);
+        if key.is_record() {
+            return self.remove_record(at);
+        }
+
         self.retire(at, None);
         let old = self.slots.remove(slot, hash, key);
         if let Some(expiry_time) = old.as_ref().and_then(|old| old.expiry_time) {
@@ -482,13 +546,8 @@ impl Keyspace {
     /// Removes a key as expired, without waiting for active expiry to take it from the expiry index.
     pub(super) fn expire(&mut self, at: KeyLocation<'_>) {
         self.remove(at);
-        self.count_expired(at);
+        self.header.expired_total += 1;
         self.record_removal(at, RemovalCause::Expire);
-    }
-
-    /// Counts an expired key. Idempotency records are left out, because no client has stored them as keys.
-    fn count_expired(&mut self, at: KeyLocation<'_>) {
-        self.header.expired_total += u64::from(at.key.namespace & IDEMPOTENCY_RECORDS == 0);
     }
 
     pub(super) fn evict(&mut self, at: KeyLocation<'_>) {
@@ -504,18 +563,23 @@ impl Keyspace {
         self.slots.record_tombstone(slot, version);
     }
 
-    /// Drops the entries of these slots, none of which is newer than `version`. Their memory is kept for
-    /// [`Self::take_dropped`].
-    pub(super) fn drop_slots(&mut self, slots: &SlotSet, version: u64) {
+    /// Drops the keys of these slots, none of which is newer than `version`, but not their idempotency
+    /// records. Their memory is kept for [`Self::take_dropped`].
+    pub(super) fn flush_slots(&mut self, slots: &SlotSet, version: u64) {
         for slot in slots.iter() {
             self.slots.record_tombstone(slot, version);
         }
-        self.discard(slots);
+        self.discard_keys(slots);
     }
 
-    /// Drops the entries of these slots without recording tombstone versions. Their memory is kept for
-    /// [`Self::take_dropped`].
+    /// Drops everything in slots that the group no longer stores, without recording tombstone versions. The
+    /// memory is kept for [`Self::take_dropped`].
     pub(super) fn discard(&mut self, slots: &SlotSet) {
+        self.discard_keys(slots);
+        self.dropped.extend(self.records.take_slots(slots));
+    }
+
+    fn discard_keys(&mut self, slots: &SlotSet) {
         self.dirty_keys.mark_emptied(slots);
         let tables: Vec<(Slot, Arc<SlotTable>)> =
             slots.iter().filter_map(|slot| Some((slot, self.slots.take(slot)?))).collect();
@@ -540,13 +604,8 @@ impl Keyspace {
 
     /// Must be called before a key is removed, or overwritten with `replacement`.
     ///
-    /// If the old value is slow to free, this keeps it for [`Self::take_dropped`]. If the key is an expired
-    /// idempotency record, this remembers the end of its request's validity.
+    /// If the old value is slow to free, this keeps it for [`Self::take_dropped`].
     fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
-        if at.key.namespace & IDEMPOTENCY_RECORDS != 0 {
-            self.raise_expired_requests(self.expired_requests_until_ms(at));
-        }
-
         // Skip the lookup if the whole slot is too small to contain a large value, as it is for most writes.
         let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
         let found = table.and_then(|table| table.get(at.hash, at.key));
@@ -580,9 +639,9 @@ impl Keyspace {
         (!tables.is_empty() || !values.is_empty()).then_some(Dropped { tables, _values: values })
     }
 
-    pub(super) fn into_dropped(mut self) -> Dropped {
-        let tables = SlotSet::all().iter().filter_map(|slot| self.slots.take(slot)).collect();
-        Dropped { tables, _values: self.dropped_values }
+    pub(super) fn into_dropped(self) -> Dropped {
+        let tables = self.slots.into_tables().chain(self.records.into_tables());
+        Dropped { tables: tables.collect(), _values: self.dropped_values }
     }
 
     /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
@@ -596,7 +655,7 @@ impl Keyspace {
         self.retire(at, None);
         let old = self.slots.remove(at.slot, at.hash, at.key);
         self.reindex_fields(at, old.and_then(|old| old.field_expiry_time), None);
-        self.count_expired(at);
+        self.header.expired_total += 1;
         self.record_removal(at, RemovalCause::Expire);
     }
 
@@ -623,9 +682,11 @@ impl Keyspace {
         self.find(KeyLocation::of(key))?.record.field_expiry_time
     }
 
+    /// Returns a key's item in the expiry index. An idempotency record has none, and needs no protection
+    /// either: it is locked only while it is absent or expired.
     fn expiry_item(&self, key: &Key) -> Option<ExpiryItem> {
         let at = KeyLocation::of(key);
-        let expiry_time = self.find(at)?.record.stamp.expiry_time?;
+        let expiry_time = self.slots.get(at.slot, at.hash, at.key)?.record.stamp.expiry_time?;
         Some(ExpiryItem::new(expiry_time, at.slot, at.hash))
     }
 
@@ -663,9 +724,7 @@ impl Keyspace {
         version: u64,
         make_kind: impl FnOnce(Key) -> ChangeKind,
     ) {
-        // Idempotency records stay out of the feed, because a watch of all namespaces would receive them.
-        let is_record = at.key.namespace & IDEMPOTENCY_RECORDS != 0;
-        if self.change_feed.is_enabled() && self.owns(at.slot) && !is_record {
+        if self.change_feed.is_enabled() && self.owns(at.slot) {
             let kind = make_kind(self.change_feed.copy_key(at));
             self.record_change(kind, version);
         }
@@ -695,7 +754,8 @@ impl BulkLoad {
     ) {
         let content = &entry.content;
         let value = RecordValue::Borrowed(&entry.value);
-        let Some(builder) = self.0.as_mut().filter(|_| keyspace.slots.table(at.slot).is_none()) else {
+        let is_new_table = keyspace.slots.table(at.slot).is_none() && !at.key.is_record();
+        let Some(builder) = self.0.as_mut().filter(|_| is_new_table) else {
             return keyspace.put(at, stamp, content, value, created);
         };
         let value = value.of_content(content);

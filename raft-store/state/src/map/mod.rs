@@ -10,6 +10,7 @@
 //!         │            ├─ slots          slot ── table ── leaf ── page of packed records, large values
 //!         │            ├─ expiry index   (expiry time, slot, hash) of every entry that expires
 //!         │            ├─ field index    (earliest field expiry time, key) of every hash that has one
+//!         │            ├─ Records        idempotency records, in tables and expiry indexes of their own
 //!         │            └─ ChangeFeed, DirtyKeys   local observers of every write
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
 //!         ├─ IncomingMigration   slots whose keys are being copied here, but that are not owned yet
@@ -76,6 +77,7 @@ pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use flush::flush;
 pub use idempotency::IdempotencyUsage;
+pub(crate) use idempotency::{RecordPool, RequestKind};
 pub use invalidation::{InvalidatedKeys, InvalidationTable};
 pub(crate) use invalidation::{invalidated, put_invalidated};
 pub use key_summary::KeySummary;
@@ -144,6 +146,8 @@ pub struct TtlMap {
 pub struct FrozenMap {
     pub(crate) header: MapHeader,
     pub(crate) slots: Slots,
+    /// The tables of the idempotency records.
+    pub(crate) records: Slots,
     pub(crate) txns: Transactions,
     pub(crate) incoming: IncomingMigration,
     pub(crate) invalidations: InvalidationTable,
@@ -166,7 +170,8 @@ impl TtlMap {
     /// Creates an empty map that owns every slot, as does the map of the meta group.
     pub fn owning_all() -> Self {
         let header = MapHeader::owning(SlotSet::all());
-        Self { keyspace: Keyspace::new(header, Slots::default(), ExpiryIndex::default()), ..Self::default() }
+        let keyspace = Keyspace::new(header, Slots::default(), Slots::default(), ExpiryIndex::default());
+        Self { keyspace, ..Self::default() }
     }
 
     /// Restores a map from a frozen copy, rebuilding the expiry index.
@@ -180,17 +185,17 @@ impl TtlMap {
     }
 
     pub(crate) fn from_parts(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
-        let mut map = Self::without_field_index(state, expiry_index);
-        map.keyspace.index_fields();
+        let mut map = Self::unindexed(state, expiry_index);
+        map.keyspace.build_indexes();
         map.txns.attach(&mut map.keyspace);
         map
     }
 
-    /// Builds a map without its field index. The caller must then call `Transactions::attach`, which keeps
-    /// the locked keys from expiring.
-    fn without_field_index(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
-        let FrozenMap { header, slots, txns, incoming, invalidations, sessions, staged } = state;
-        let keyspace = Keyspace::new(header, slots, expiry_index);
+    /// Builds a map without the indexes of its hash fields and idempotency records. The caller must then call
+    /// `Transactions::attach`, which keeps the locked keys from expiring.
+    fn unindexed(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
+        let FrozenMap { header, slots, records, txns, incoming, invalidations, sessions, staged } = state;
+        let keyspace = Keyspace::new(header, slots, records, expiry_index);
         Self {
             keyspace,
             txns,
@@ -205,11 +210,12 @@ impl TtlMap {
         }
     }
 
-    /// Returns a cheap copy for a snapshot. It copies at most 256 pointers and the map's header.
+    /// Returns a cheap copy for a snapshot. It copies at most 512 pointers and the map's header.
     pub fn freeze(&self) -> FrozenMap {
         FrozenMap {
             header: self.keyspace.header().clone(),
             slots: self.keyspace.slots().clone(),
+            records: self.keyspace.records().tables().clone(),
             txns: self.txns.clone(),
             incoming: self.incoming.clone(),
             invalidations: self.invalidations.clone(),
@@ -220,7 +226,7 @@ impl TtlMap {
 
     /// Returns a cheap point-in-time view of the map. It is read-only, because it has no expiry index.
     pub fn frozen_view(&self) -> Self {
-        let mut view = Self::without_field_index(self.freeze(), ExpiryIndex::default());
+        let mut view = Self::unindexed(self.freeze(), ExpiryIndex::default());
         view.txns.attach(&mut view.keyspace);
         view
     }
@@ -248,7 +254,7 @@ impl TtlMap {
 
     /// Returns a view for copying slots to another group.
     pub fn migration_source(&self) -> StoredEntries<'_> {
-        StoredEntries::new(self.keyspace.slots())
+        StoredEntries::new(&self.keyspace)
     }
 
     /// Returns the tracker of keys that change during a slot migration.
@@ -318,14 +324,20 @@ impl TtlMap {
         self.keyspace.expiry_index().next_expiry_time().into_iter().chain(of_fields).min()
     }
 
+    /// Returns the earliest time at which a log entry has something to remove: the next expiry time of an
+    /// entry, a hash field or an idempotency record.
+    pub fn next_removal_time(&self) -> Option<GroupTime> {
+        self.next_expiry_time().into_iter().chain(self.keyspace.records().next_expiry_time()).min()
+    }
+
     /// Returns the number of entries, including expired ones that are not removed yet.
     pub fn key_count(&self) -> u64 {
         self.keyspace.slots().key_count()
     }
 
-    /// Returns the bytes of these entries, as [`MapStats::bytes`], plus those of the staged values.
+    /// Returns [`MapStats::bytes`], plus the bytes of the staged values.
     pub fn bytes(&self) -> u64 {
-        self.keyspace.slots().bytes() + self.staged.bytes()
+        self.keyspace.bytes() + self.staged.bytes()
     }
 
     /// Returns the bytes of the replies that are stored until their senders acknowledge them.

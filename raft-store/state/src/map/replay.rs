@@ -85,7 +85,7 @@ impl TtlMap {
 
     /// Returns the earliest group time at which a log entry would remove an expired key.
     fn first_expiry(&self) -> GroupTime {
-        self.next_expiry_time().unwrap_or(GroupTime::MAX)
+        self.next_removal_time().unwrap_or(GroupTime::MAX)
     }
 
     /// Returns whether a log entry consists only of `Set` commands that will succeed, and the map has no

@@ -6,11 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_primitives::slot::SLOTS;
-
-use super::TtlMap;
 use super::leaf::{FoundRecord, Leaf};
 use super::slot_tree::SlotTable;
+use super::{Slots, TtlMap};
 use crate::key_hash::hash_of;
 
 impl TtlMap {
@@ -18,17 +16,22 @@ impl TtlMap {
     /// map. Without `current`, all entries count. The time is proportional to the number of pages in the
     /// slots that have changed.
     pub fn retained_bytes(&self, current: Option<&Self>) -> u64 {
-        let mut bytes = 0;
-        for slot in 0..SLOTS {
-            let Some(table) = self.keyspace.slots().table(slot) else { continue };
-            bytes += match current.and_then(|current| current.keyspace.slots().table(slot)) {
-                None => table.bytes(),
-                Some(current) if std::ptr::eq(table, current) => 0,
-                Some(current) => retained_by_table(table, current) as u64,
-            };
-        }
-        bytes
+        let records = |map| Self::keyspace(map).records().tables();
+        retained_by_tables(self.keyspace.slots(), current.map(|current| current.keyspace.slots()))
+            + retained_by_tables(records(self), current.map(records))
     }
+}
+
+fn retained_by_tables(tables: &Slots, current: Option<&Slots>) -> u64 {
+    let mut bytes = 0;
+    for (slot, table) in tables.tables() {
+        bytes += match current.and_then(|current| current.table(slot)) {
+            None => table.bytes(),
+            Some(current) if std::ptr::eq(table, current) => 0,
+            Some(current) => retained_by_table(table, current) as u64,
+        };
+    }
+    bytes
 }
 
 fn retained_by_table(table: &SlotTable, current: &SlotTable) -> usize {

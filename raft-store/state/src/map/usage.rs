@@ -8,11 +8,10 @@
 //! The default namespace's usage is the total minus the other namespaces, so nothing is allocated if only the
 //! default one is used.
 
-use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use quorate_primitives::key::{DEFAULT_NAMESPACE, IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
@@ -31,18 +30,13 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
-    /// The sum of the entries' expiry times, in ms of group time. The expiry time of an idempotency record,
-    /// which is the stored reply to a request that may be retried, counts once for each byte of the record.
-    /// When the budget for records is full, the group can then compute when enough bytes will have expired.
+    /// The sum of the entries' expiry times.
     pub expiry_time_sum_ms: u128,
 }
 
 impl Usage {
-    fn one(namespace: NamespaceId, EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
-        // `IDEMPOTENCY_RECORDS` is the bit that marks the internal namespaces of those records.
-        let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
-        let expiry_time_sum_ms =
-            expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()) * u128::from(weight));
+    fn one(EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
+        let expiry_time_sum_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()));
         let lock_bytes = if is_lock { bytes } else { 0 };
         Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), expiry_time_sum_ms }
     }
@@ -86,8 +80,10 @@ impl Sum for Usage {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UsageByNamespace {
     all: Usage,
-    /// The usage of each namespace that has entries, except the default one.
-    others: BTreeMap<NamespaceId, Usage>,
+    /// The usage of each namespace that has entries, except the default one, in ascending order. Each of a
+    /// map's thousands of tables has such a list, and the first node of a B-tree would take ten times the
+    /// memory.
+    others: Vec<(NamespaceId, Usage)>,
     /// The number of hashes that have field expiry times.
     expiring_hashes: u64,
 }
@@ -99,9 +95,13 @@ impl UsageByNamespace {
 
     pub(crate) fn of(&self, namespace: NamespaceId) -> Usage {
         match namespace {
-            DEFAULT_NAMESPACE => self.all - self.others.values().copied().sum(),
-            other => self.others.get(&other).copied().unwrap_or_default(),
+            DEFAULT_NAMESPACE => self.all - self.others.iter().map(|(_, usage)| *usage).sum(),
+            other => self.index_of(other).map(|at| self.others[at].1).unwrap_or_default(),
         }
+    }
+
+    fn index_of(&self, namespace: NamespaceId) -> Result<usize, usize> {
+        self.others.binary_search_by_key(&namespace, |(other, _)| *other)
     }
 
     pub(super) fn has_field_expiry_times(&self) -> bool {
@@ -110,28 +110,28 @@ impl UsageByNamespace {
 
     /// Returns whether any namespace with this ID or a higher one has entries.
     pub(crate) fn has_from(&self, namespace: NamespaceId) -> bool {
-        self.others.last_key_value().is_some_and(|(last, _)| *last >= namespace)
+        self.others.last().is_some_and(|(last, _)| *last >= namespace)
     }
 
     /// Iterates over the namespaces from `first` on, which must not be the default one.
     pub(crate) fn iter_from(&self, first: NamespaceId) -> impl Iterator<Item = (NamespaceId, Usage)> {
-        self.others.range(first..).map(|(namespace, count)| (*namespace, *count))
+        self.others[self.index_of(first).unwrap_or_else(|at| at)..].iter().copied()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
         let default =
             Some((DEFAULT_NAMESPACE, self.of(DEFAULT_NAMESPACE))).filter(|(_, count)| count.keys > 0);
-        default.into_iter().chain(self.others.iter().map(|(namespace, count)| (*namespace, *count)))
+        default.into_iter().chain(self.others.iter().copied())
     }
 
     pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
         self.expiring_hashes += u64::from(size.field_expiry_time.is_some());
-        self.add_count(namespace, Usage::one(namespace, size));
+        self.add_count(namespace, Usage::one(size));
     }
 
     pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
         self.expiring_hashes -= u64::from(old.field_expiry_time.is_some());
-        self.subtract_count(namespace, Usage::one(namespace, old));
+        self.subtract_count(namespace, Usage::one(old));
     }
 
     pub(super) fn add_all(&mut self, other: &Self) {
@@ -150,18 +150,25 @@ impl UsageByNamespace {
 
     fn add_count(&mut self, namespace: NamespaceId, more: Usage) {
         self.all = self.all + more;
-        if namespace != DEFAULT_NAMESPACE {
-            let count = self.others.entry(namespace).or_default();
-            *count = *count + more;
+        if namespace == DEFAULT_NAMESPACE {
+            return;
+        }
+
+        match self.index_of(namespace) {
+            Ok(at) => self.others[at].1 = self.others[at].1 + more,
+            Err(at) => {
+                self.others.reserve_exact(1);
+                self.others.insert(at, (namespace, more));
+            }
         }
     }
 
     fn subtract_count(&mut self, namespace: NamespaceId, less: Usage) {
         self.all = self.all - less;
-        if let Some(count) = self.others.get_mut(&namespace) {
-            *count = *count - less;
-            if count.keys == 0 {
-                self.others.remove(&namespace);
+        if let Ok(at) = self.index_of(namespace) {
+            self.others[at].1 = self.others[at].1 - less;
+            if self.others[at].1.keys == 0 {
+                self.others.remove(at);
             }
         }
     }

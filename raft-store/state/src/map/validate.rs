@@ -7,7 +7,7 @@ use super::expiry_index::ExpiryItem;
 use super::field_expiry::FieldIndex;
 use super::leaf::FoundRecord;
 use super::usage::SLOT_OVERHEAD_BYTES;
-use super::{SlotTable, TtlMap, UsageByNamespace, usage, used_slots};
+use super::{KeyLocation, SlotTable, TtlMap, UsageByNamespace, usage, used_slots};
 use crate::key_hash::hash_of;
 
 impl TtlMap {
@@ -24,6 +24,14 @@ impl TtlMap {
         let used = used_slots(self.keyspace.owned(), &self.txns, &self.incoming);
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
         self.keyspace.expiry_index().validate()?;
+
+        self.keyspace.records().validate()?;
+        for (slot, table) in self.keyspace.records().tables().tables() {
+            self.validate_table(slot, table)?;
+            if !used.contains(slot) {
+                return Err("an idempotency record is in a slot of another group");
+            }
+        }
 
         // Compute the totals and the indexes again from the entries, to compare them with the stored ones.
         let head = self.keyspace.header();
@@ -74,7 +82,9 @@ impl TtlMap {
         let in_place = |found: FoundRecord<'_>| slot_of(found.record.key.user_key) == slot;
         let found = |found: FoundRecord<'_>| {
             let key = found.record.key;
-            self.keyspace.slots().get(slot, hash_of(key), key).is_some_and(|again| again.record.key == key)
+            self.keyspace
+                .find(KeyLocation { slot, hash: hash_of(key), key })
+                .is_some_and(|again| again.record.key == key)
         };
         let rules = [
             (table.key_count() > 0, "an empty table was kept"),

@@ -35,7 +35,7 @@ const FORMAT: u8 = 1;
 #[derive(Debug, Default)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
-    /// The number of entries in the snapshot.
+    /// The number of entries in the snapshot, including the idempotency records.
     pub(super) keys: u64,
     /// The slots from which keys were removed, in order, each with the highest version among its removed
     /// keys.
@@ -137,7 +137,7 @@ impl HeaderReader {
 }
 
 fn encode(
-    FrozenMap { header: head, slots, incoming, invalidations, .. }: &FrozenMap,
+    FrozenMap { header: head, slots, records, incoming, invalidations, .. }: &FrozenMap,
     state_chunks: usize,
     values: usize,
 ) -> Vec<u8> {
@@ -149,7 +149,7 @@ fn encode(
         head.version,
         head.expired_total,
         head.epoch,
-        slots.key_count(),
+        slots.key_count() + records.key_count(),
     ] {
         put_u64(&mut out, number);
     }

@@ -5,7 +5,8 @@
 //! version counter, owned slots, counts, and the versions of removed keys. The transactions, staged values
 //! (large values that are still arriving) and sessions (unacknowledged replies) follow, if there are any, and
 //! then the large values among them. The other chunks contain the entries as consecutive records with their
-//! values, ordered by slot, hash and key. The same map produces the same bytes on every replica.
+//! values, ordered by slot, hash and key. A slot's idempotency records follow its other entries. The same map
+//! produces the same bytes on every replica.
 //!
 //! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. If a
 //! value is larger than the writer's `value_chunk_bytes`, its record ends the chunk, and the value follows
@@ -16,13 +17,15 @@
 //! 0xff, slot u16, chunk of the value           repeated; no record begins with 0xff
 //! ```
 
+use std::sync::Arc;
+
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_primitives::slot::{SLOTS, Slot, slot_of};
 use serde::{Deserialize, Serialize};
 
 use crate::chunk::{Value, ValueWriter};
-use crate::map::{FoundRecord, FrozenMap, Leaf, TtlMap};
+use crate::map::{FoundRecord, FrozenMap, Leaf, SlotTable, TtlMap};
 
 mod header;
 mod reader;
@@ -61,9 +64,8 @@ impl ChunkWriter {
 
     pub(crate) fn with_value_chunks(map: FrozenMap, value_chunk_bytes: usize) -> Self {
         let leading = header::chunks(&map, value_chunk_bytes);
-        let leaves_of =
-            |table: std::sync::Arc<crate::map::SlotTable>| table.leaves().cloned().collect::<Vec<_>>();
-        let leaves = Box::new(map.slots.into_tables().flat_map(leaves_of));
+        let leaves_of = |(_, table): (Slot, Arc<SlotTable>)| table.leaves().cloned().collect::<Vec<_>>();
+        let leaves = Box::new(map.into_tables().flat_map(leaves_of));
         Self { leading, value_chunk_bytes, value: None, leaves, leaf: None, next: 0 }
     }
 
@@ -129,29 +131,41 @@ fn value_of(entry: &FoundRecord<'_>) -> Value {
 pub struct Digests {
     /// The CRC-32 of everything but the entries.
     pub header: u32,
-    /// The CRC-32 of the entries of each slot, as a snapshot stores them.
+    /// The CRC-32 of the entries of each slot as a snapshot stores them, XOR that of its idempotency records.
     pub slots: Vec<u32>,
 }
 
 impl FrozenMap {
+    /// Consumes the map and yields its tables, in the order of a snapshot.
+    fn into_tables(self) -> impl Iterator<Item = (Slot, Arc<SlotTable>)> + Send {
+        let mut tables = Vec::new();
+        for own in [self.slots, self.records] {
+            let slots: Vec<Slot> = own.tables().map(|(slot, _)| slot).collect();
+            tables.extend(slots.into_iter().zip(own.into_tables()));
+        }
+
+        // The sort is stable, so a slot's keys stay before its idempotency records.
+        tables.sort_by_key(|(slot, _)| *slot);
+        tables.into_iter()
+    }
+
     /// Computes the checksums, which reads every byte of the state. Each slot's table is released once it
     /// is read, as in a snapshot.
     pub fn digests(self) -> Digests {
         let mut slots = vec![0; usize::from(SLOTS)];
-        let header = self.checksums(|slot, checksum| slots[usize::from(slot)] = checksum);
+        let header = self.checksums(|slot, checksum| slots[usize::from(slot)] ^= checksum);
         Digests { header, slots }
     }
 
-    /// Passes the checksum of each slot that has a table to `visit`, and returns that of the header.
+    /// Passes the slot and the checksum of each table to `visit`, and returns that of the header.
     fn checksums(self, mut visit: impl FnMut(Slot, u32)) -> u32 {
         let mut crc = crc32fast::Hasher::new();
         for chunk in header::chunks(&self, SNAPSHOT_CHUNK_BYTES) {
             crc.update(&chunk);
         }
         let header = crc.finalize();
-        let slots: Vec<Slot> = self.slots.tables().map(|(slot, _)| slot).collect();
         let mut value = Vec::new();
-        for (slot, table) in slots.into_iter().zip(self.slots.into_tables()) {
+        for (slot, table) in self.into_tables() {
             let mut crc = crc32fast::Hasher::new();
             for entry in table.leaves().flat_map(|leaf| (0..leaf.count()).map(|at| leaf.at(at))) {
                 crc.update(entry.record.head);

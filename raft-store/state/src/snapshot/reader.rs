@@ -11,8 +11,8 @@ use quorate_primitives::key::Key;
 use quorate_primitives::slot::SLOTS;
 
 use super::header::{Header, HeaderReader};
-use super::slot_builder::{SlotRangeLoader, Span};
-use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Slots, TtlMap};
+use super::slot_builder::{LoadedSlots, SlotRangeLoader, Span};
+use crate::map::{ExpiryIndex, FrozenMap, TtlMap};
 
 /// Loads a map from a snapshot of `chunks` chunks, using `readers` threads. The callback `chunk` fills a
 /// buffer with the chunk of the given number, counted from 0. All data is validated, except the values of the
@@ -112,20 +112,22 @@ fn split_into_tasks<E: From<DecodeError>>(
 }
 
 /// Merges the loaded slot ranges into a map. Fails if the entry count differs from the header's.
-fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
+fn merge_into_map(header: Header, parts: Vec<LoadedSlots>) -> Result<TtlMap, DecodeError> {
     let Header { head, keys, removed, txns, incoming, invalidations, staged, sessions, .. } = header;
     let mut parts = parts.into_iter();
-    let (mut slots, mut expiry_times) = parts.next().unwrap_or_default();
-    for (more, more_expiry_times) in parts {
-        slots.extend(more);
-        expiry_times.extend(more_expiry_times);
+    let LoadedSlots { mut slots, mut records, mut expiry_times } = parts.next().unwrap_or_default();
+    for more in parts {
+        slots.extend(more.slots);
+        records.extend(more.records);
+        expiry_times.extend(more.expiry_times);
     }
-    if slots.key_count() != keys {
+
+    if slots.key_count() + records.key_count() != keys {
         return Err(DecodeError::Invalid("number of entries"));
     }
     for (slot, version) in removed {
         slots.record_tombstone(slot, version);
     }
-    let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions, staged };
+    let state = FrozenMap { header: head, slots, records, txns, incoming, invalidations, sessions, staged };
     Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(expiry_times)))
 }

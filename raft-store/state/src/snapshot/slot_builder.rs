@@ -39,6 +39,7 @@ struct RecordSequence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct RecordPosition {
     slot: Slot,
+    is_idempotency_record: bool,
     hash: KeyHash,
     namespace: NamespaceId,
 }
@@ -48,7 +49,9 @@ impl RecordSequence {
         let slot = slot_of(record.key.user_key);
         let hash = hash_of(record.key);
         let stamp = record.stamp;
-        let sort_key = Some(RecordPosition { slot, hash, namespace: record.key.namespace });
+        let is_idempotency_record = record.key.is_record();
+        let sort_key =
+            Some(RecordPosition { slot, is_idempotency_record, hash, namespace: record.key.namespace });
         let rules = [
             (
                 self.last < sort_key || self.last == sort_key && *self.last_key < *record.key.user_key,
@@ -234,6 +237,7 @@ pub(super) struct SlotRangeLoader<'a> {
     header: &'a Header,
     records: RecordReader<'a>,
     slots: SlotsBuilder,
+    idempotency_records: SlotsBuilder,
     expiry_times: Vec<ExpiryItem>,
 }
 
@@ -243,6 +247,7 @@ impl<'a> SlotRangeLoader<'a> {
             header,
             records: RecordReader::new(exempt, span),
             slots: SlotsBuilder::default(),
+            idempotency_records: SlotsBuilder::default(),
             expiry_times: Vec::new(),
         }
     }
@@ -257,6 +262,9 @@ impl<'a> SlotRangeLoader<'a> {
     /// Adds the next chunk. Returns whether it has entries beyond this loader's slot range.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
         let pushed = self.records.push(self.header, chunk, |slot, hash, record, value| {
+            if record.key.is_record() {
+                return self.idempotency_records.push(slot, hash, record, value);
+            }
             self.slots.push(slot, hash, record, value);
             self.expiry_times
                 .extend(record.stamp.expiry_time.map(|expiry_time| ExpiryItem::new(expiry_time, slot, hash)));
@@ -267,8 +275,18 @@ impl<'a> SlotRangeLoader<'a> {
         Ok(self.records.sequence.last.is_some_and(|last| last.slot > self.records.span.through))
     }
 
-    /// Returns the tables, and the entries with an expiry time in order of slot and hash.
-    pub(super) fn finish(self) -> (Slots, Vec<ExpiryItem>) {
-        (self.slots.finish(), self.expiry_times)
+    pub(super) fn finish(self) -> LoadedSlots {
+        let Self { slots, idempotency_records, expiry_times, .. } = self;
+        LoadedSlots { slots: slots.finish(), records: idempotency_records.finish(), expiry_times }
     }
+}
+
+/// The contents of a range of slots.
+#[derive(Debug, Default)]
+pub(super) struct LoadedSlots {
+    pub(super) slots: Slots,
+    /// The tables of the idempotency records.
+    pub(super) records: Slots,
+    /// The entries of `slots` that have an expiry time, in order of slot and hash.
+    pub(super) expiry_times: Vec<ExpiryItem>,
 }

@@ -2,8 +2,11 @@
 //! simulated: the tests apply log entries with advancing timestamps to the map of one group.
 
 use quorate_config::Config;
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
-use quorate_state::command::{BatchBuilder, Condition, Content, Expiry, Get, Incr, Set};
+use quorate_state::command::{
+    BatchBuilder, Command, Condition, Content, Expiry, Get, Guarded, Incr, RecordTerms, Reply, Set,
+};
 use quorate_state::map::{IdempotencyUsage, TtlMap};
 
 use super::*;
@@ -16,10 +19,10 @@ const START_MS: u64 = 1_800_000_000_000;
 /// The time between two log entries, in ms.
 const ENTRY_MS: u64 = 20;
 
-/// The only group of a node with the default budget.
+/// The only group of a node with the default budget and no free memory.
 struct Group {
     map: TtlMap,
-    budget_bytes: u64,
+    terms: RecordTerms,
     now_ms: u64,
     requests: u64,
 }
@@ -27,7 +30,8 @@ struct Group {
 impl Group {
     fn new(memory_limit: u64) -> Self {
         let budget_bytes = Config::default().idempotency_bytes(memory_limit);
-        Self { map: TtlMap::owning_all(), budget_bytes, now_ms: START_MS, requests: 0 }
+        let terms = RecordTerms { ttl_ms: IDEMPOTENCY_TTL_MS, budget_bytes, free_bytes: 0, group: 1 };
+        Self { map: TtlMap::owning_all(), terms, now_ms: START_MS, requests: 0 }
     }
 
     /// Applies one log entry, in which each command has a new idempotency key. Returns whether all got a
@@ -41,16 +45,14 @@ impl Group {
             let key = IdempotencyKey {
                 caller,
                 name: self.requests.to_string().into_bytes(),
-                valid_until_ms: valid_ms.map(|ms| self.now_ms + ms).map(ClusterTime::from_ms),
-                ..IdempotencyKey::default()
+                valid_until: valid_ms.map(|ms| ClusterTime::from_ms(self.now_ms + ms)),
             };
+            let scope =
+                RecordScope { namespace: "default", first_key: command.key().unwrap(), position: None };
+            let mut request = key.request(scope, b"");
 
-            // Fill in the fields that a node would.
-            let (mut once, _) = key.wrap(command, None, None).unwrap();
-            once.request.budget_bytes = self.budget_bytes;
-            once.request.group = 1;
-            once.request.ttl_ms = valid_ms.unwrap_or(once.request.ttl_ms);
-            entry.push(&Command::Idempotent(once));
+            request.terms = RecordTerms { ttl_ms: valid_ms.unwrap_or(IDEMPOTENCY_TTL_MS), ..self.terms };
+            entry.push(&Command::Guarded(Guarded::new(command, None, Some(request))));
         }
 
         let applied = self
@@ -61,7 +63,7 @@ impl Group {
     }
 
     fn usage(&self) -> IdempotencyUsage {
-        self.map.idempotency_usage(self.budget_bytes)
+        self.map.idempotency_usage(&self.terms)
     }
 
     /// Increments a thousand counters in turn, until records have been expiring for a tenth of their
@@ -80,7 +82,7 @@ impl Group {
         }
 
         // Records are removed as fast as they are added, so a longer run would have no more of them.
-        let records = self.map.key_count() - self.map.keyspace().client_usage().keys;
+        let records = self.map.record_count();
         assert_eq!(records, per_second * lifetime_ms / 1_000);
         println!("{per_second} a second for {lifetime_ms} ms: {records} records, {peak:?}");
         Some(peak)
@@ -114,7 +116,7 @@ fn records_have_the_documented_sizes() {
 
     // A record stores the reply. That of a write is small, but that of a read contains the value.
     let sizes = [increment(0), set(100_000), read(), set(1_000), read()].map(&mut record_bytes);
-    assert_eq!(sizes, [121, 121, 100_206, 120, 1_203]);
+    assert_eq!(sizes, [122, 122, 100_207, 121, 1_204]);
 }
 
 /// Checks that a user with a token can sustain this rate on a node with [`MEMORY_LIMIT`].

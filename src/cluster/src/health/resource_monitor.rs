@@ -14,27 +14,30 @@ use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::{Storage, describe_gaps};
+use quorate_node::{ClusterClock, Node};
 use quorate_primitives::{GroupId, NodeId, blocking};
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
-use crate::cluster_time;
 use crate::limits::{
     GAP_WARNING_INTERVAL, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
     MEMORY_RELEASE_DIVISOR, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
+use crate::wall_clock_steps::log_wall_clock_steps;
 
 /// Runs this node's periodic checks of its own replicas, memory and disk.
 pub(crate) struct NodeMonitor {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
+    cluster_clock: Arc<ClusterClock>,
     admin: Arc<AdminClient>,
 }
 
 impl NodeMonitor {
-    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
-        Self { storage, requests, admin }
+    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>) -> Self {
+        let (storage, requests) = (node.storage().clone(), node.requests().clone());
+        Self { storage, requests, cluster_clock: node.cluster_clock().clone(), admin }
     }
 
     /// While this node's disk is full, transfers each group it leads to a healthy voter with free space, so
@@ -135,8 +138,8 @@ impl NodeMonitor {
             self.storage.watch_replicas();
             self.storage.close_diverged().await;
             self.storage.check_views();
-            cluster_time::log_if_behind(&self.storage, &self.requests);
-            cluster_time::log_wall_clock_steps(&self.storage, &self.requests);
+            self.cluster_clock.keep_up_with_groups();
+            log_wall_clock_steps(&self.storage, &self.requests);
 
             quorate_alloc::free_cached_blocks();
             quorate_alloc::measure_gaps();

@@ -198,8 +198,8 @@ impl Status {
     /// Returns the highest percentage of its budget for idempotency records that any user has reached in
     /// any group on this node.
     fn idempotency_used_percent(&self) -> u64 {
-        let budget = self.requests.writer.admission.idempotency_budget();
-        let usages = self.storage.data_groups().map(|group| group.map().read().idempotency_usage(budget));
+        let admission = &self.requests.writer.admission;
+        let usages = self.storage.data_groups().map(|group| admission.idempotency_usage(&group));
         usages.map(|usage| usage.fullest_percent).max().unwrap_or(0)
     }
 

@@ -7,26 +7,40 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use quorate_api::error::Result;
-use quorate_api::idempotency::IdempotencyKey;
+use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_node::metadata::META_GROUP;
-use quorate_node::{Consistency, Read, WriteOk};
-use quorate_state::command::{Command, Condition, Incr, Rejection, Reply, Txn};
+use quorate_node::{Acknowledge, Consistency, Read, Write, WriteOk};
+use quorate_primitives::time::ClusterTime;
+use quorate_state::command::{
+    Command, Condition, Guarded, IdempotentRequest, Incr, RecordTerms, Rejection, Reply, Txn, encode_commands,
+};
 use quorate_state::map::ValuePart;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
+use super::simulated::Cluster;
 use super::watch::rotate_slots_and_leaders;
-use crate::limits::CLUSTER_TIME_LAG_MS_MAX;
+use crate::ClusterNode;
+
+const DAY_MS: u64 = 86_400_000;
 
 fn incr(name: &str, by: i64) -> Command {
     Command::Incr(Incr { key: key(name), by, init: Some(0), ttl_ms: None, condition: Condition::None })
 }
 
 async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
-    let request = IdempotencyKey { caller: 0, name: name.into(), ..Default::default() };
-    let result = cluster.at(node).write_idempotent(command, None, &request, within(LONG)).await?;
-    Ok(result.written)
+    write_keyed(cluster.at(node), &IdempotencyKey { name: name.into(), ..Default::default() }, command).await
+}
+
+pub(super) async fn write_keyed(
+    node: &ClusterNode,
+    key: &IdempotencyKey,
+    command: Command,
+) -> Result<WriteOk> {
+    let scope = RecordScope { namespace: "default", first_key: command.key().unwrap(), position: None };
+    let idempotency = Some(key.request(scope, &encode_commands([&command].into_iter())));
+    node.write(Write { idempotency, ..command.into() }, within(LONG)).await
 }
 
 /// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
@@ -103,22 +117,43 @@ async fn idempotency_key_covers_one_request_in_any_groups() {
     }
 }
 
-/// After an outage in which the wall clock was set back, the cluster time resumes from the meta group's log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: waits until a record expires"]
-async fn meta_group_logs_the_cluster_time_once_a_stated_time_has_passed() {
-    let cluster = TestCluster::start().await;
-    let node = cluster.at(1);
-    let now_ms = node.cluster_time_ms().unwrap();
-    let valid_until_ms = now_ms.plus_ms(3 * CLUSTER_TIME_LAG_MS_MAX);
+/// Makes the group of the key `k` remember a time that is a day ahead, as a wrong clock would. Returns that
+/// time.
+async fn remember_tomorrow(node: &ClusterNode) -> ClusterTime {
+    let tomorrow = node.cluster_clock().now().unwrap().plus_ms(DAY_MS);
+    let mut request = IdempotentRequest::new(key("k").idempotency_record(0, b"old"), [0; 16], Some(tomorrow));
+    request.terms = RecordTerms { ttl_ms: 0, budget_bytes: u64::MAX, free_bytes: 0, group: 1 };
 
-    let key = IdempotencyKey { name: "a".into(), valid_until_ms: Some(valid_until_ms), ..Default::default() };
-    assert!(node.write_idempotent(incr("k", 1), None, &key, within(LONG)).await.unwrap().is_stored);
+    // This bypasses the node's check of the stated time. The record expires in the entry that stores it.
+    let command = Command::Guarded(Guarded::new(incr("k", 1), None, Some(Box::new(request))));
+    node.requests().write(&command, Acknowledge::AfterCommit, within(LONG)).await.unwrap();
+    tomorrow
+}
 
-    let meta = node.storage().replicas.get(META_GROUP).unwrap();
-    let deadline = within(LONG);
-    while meta.map().read().time_ms().as_ms() + CLUSTER_TIME_LAG_MS_MAX < valid_until_ms.as_ms() {
-        assert!(Instant::now() < deadline, "the meta group has logged no entry");
-        sleep(Duration::from_millis(20)).await;
-    }
+#[test]
+fn only_the_first_write_fails_after_a_group_remembers_a_future_time() {
+    Cluster::start(1).at(0, |node| async move {
+        remember_tomorrow(&node).await;
+
+        let write = async |name: &str| {
+            let valid_until = Some(node.cluster_clock().now().unwrap().plus_ms(7_000));
+            let key = IdempotencyKey { name: name.into(), valid_until, ..Default::default() };
+            write_keyed(&node, &key, incr("k", 1)).await.unwrap()
+        };
+        assert!(matches!(write("first").await.reply, Reply::Rejected(Rejection::RequestExpired { .. })));
+        assert!(write("second").await.is_stored);
+    });
+}
+
+#[test]
+fn cluster_time_reaches_a_remembered_time_without_a_request_and_the_meta_group_keeps_its_own() {
+    Cluster::start(1).at(0, |node| async move {
+        let tomorrow = remember_tomorrow(&node).await;
+        sleep(Duration::from_secs(6)).await;
+
+        let meta_time = node.storage().replicas.get(META_GROUP).unwrap().synchronized_ms().unwrap();
+        let now = node.cluster_clock().now().unwrap();
+        assert!((tomorrow..tomorrow.plus_ms(6_500)).contains(&now), "{now} instead of {tomorrow}");
+        assert!(now.as_ms() - meta_time.as_ms() > DAY_MS - 6_500, "the meta group's time is {meta_time}");
+    });
 }

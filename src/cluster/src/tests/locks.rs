@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::error::ErrorKind;
+use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Fence, LockAcquisition, LockResult, Read, lock_key};
+use quorate_node::{Fence, LockInfo, LockResult, Read, Write, WriteOk, lock_key};
 use quorate_primitives::key::Key;
-use quorate_state::command::{Append, Command, Condition, Content, Reply};
+use quorate_state::command::{
+    AcquireLock, Append, Command, Condition, Content, Rejection, ReleaseLock, Reply,
+};
 use quorate_state::map::ValuePart;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
@@ -34,8 +36,20 @@ struct Work {
     late: AtomicUsize,
 }
 
-fn lock_request(lock: &Key, owner: &str, ttl_ms: u64) -> LockAcquisition {
-    LockAcquisition { key: lock.clone(), owner: owner.to_owned(), ttl_ms, wait_until: Instant::now() + LONG }
+async fn acquire(node: &ClusterNode, lock: &Key, owner: &str, ttl_ms: u64) -> Result<LockResult> {
+    let command = Command::AcquireLock(AcquireLock { key: lock.clone(), owner: owner.to_owned(), ttl_ms });
+    LockResult::of(node.locks().acquire(command.into(), within(LONG), within(LONG)).await?)
+}
+
+async fn release(node: &ClusterNode, lock: &Key, owner: &str) -> Result<WriteOk> {
+    let release = ReleaseLock { key: lock.clone(), owner: owner.to_owned() };
+    node.write(Command::ReleaseLock(release), within(LONG)).await
+}
+
+/// Appends a fencing token to the log, provided that the lock still has that token.
+async fn append_fenced(node: &ClusterNode, log: &Key, lock: &Key, number: u64) -> Result<WriteOk> {
+    let fence = Some(Box::new(Fence { lock: lock.clone(), number }));
+    node.write(Write { fence, ..append(log, number).into() }, within(LONG)).await
 }
 
 fn append(log: &Key, fence: u64) -> Command {
@@ -56,9 +70,7 @@ impl Work {
             // On a busy machine no write completes within the short TTL, so some iterations use a long one.
             // They release the lock themselves.
             let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
-            let request = lock_request(&self.lock, &owner, ttl_ms);
-            let Ok(LockResult::Acquired(acquired)) = node.locks().acquire(&request, within(LONG)).await
-            else {
+            let Ok(LockResult::Acquired(acquired)) = acquire(&node, &self.lock, &owner, ttl_ms).await else {
                 continue;
             };
 
@@ -66,18 +78,13 @@ impl Work {
             if round % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
             }
-            let fence = Fence { lock: self.lock.clone(), number: acquired.fence };
-            let written = node
-                .locks()
-                .write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG))
-                .await;
-            match written {
+            match append_fenced(&node, &self.log, &self.lock, acquired.fence).await {
                 Ok(done) if matches!(done.reply, Reply::Written(_)) => &self.made,
                 _ => &self.late,
             }
             .fetch_add(1, Ordering::SeqCst);
             if round % 2 == 0 {
-                let _ = node.locks().release(&self.lock, &owner, within(LONG)).await;
+                let _ = release(&node, &self.lock, &owner).await;
             }
         }
     }
@@ -114,24 +121,24 @@ async fn fences_only_grow(lock: &str, log: &str) {
     assert!(fences.len() >= work.made.load(Ordering::SeqCst), "a write is gone");
 }
 
-/// The lock check and the write are atomic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn fenced_write_is_atomic_with_the_lock_check() {
+async fn fence_is_checked_in_the_group_of_its_lock_and_across_groups() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     let lock = lock_key(0, b"a").unwrap();
-    let taken = node.locks().acquire(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
-    let LockResult::Acquired(acquired) = taken else { panic!("{taken:?}") };
+    let elsewhere =
+        (0..).map(|n| key(&format!("log{n}"))).find(|log| node.spans_groups([log, &lock])).unwrap();
 
-    // The first key is in the slot of the lock, and the second is not. The lock changes its owner between
-    // the first owner's check (`acquired`) and its write.
-    for log in ["{lock:a}", "log"].map(key) {
-        assert!(node.locks().release(&lock, "first", within(LONG)).await.is_ok());
-        node.locks().acquire(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
-        let watched = acquired.unchanged(&lock);
-        let late = vec![append(&log, acquired.fence)];
-        let late = node.locks().write_atomically(watched, late, within(LONG)).await.unwrap_err();
-        assert_eq!(late.kind, ErrorKind::VersionMismatch);
+    for log in [key("{lock:a}"), elsewhere] {
+        let taken = acquire(node, &lock, "first", 60_000).await.unwrap();
+        let LockResult::Acquired(LockInfo { fence, .. }) = taken else { panic!("{taken:?}") };
+        assert!(matches!(append_fenced(node, &log, &lock, fence).await.unwrap().reply, Reply::Written(_)));
+
+        release(node, &lock, "first").await.unwrap();
+        acquire(node, &lock, "second", 60_000).await.unwrap();
+        let late = append_fenced(node, &log, &lock, fence).await.unwrap();
+        assert_eq!(late.reply, Reply::Rejected(Rejection::StaleFence { fence }));
+        release(node, &lock, "second").await.unwrap();
     }
 }
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_api::error::{ErrorKind, Result};
 use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
+use quorate_node::LoadedKey;
 use quorate_node::limits::ORIGIN_FAILURES_MAX;
-use quorate_node::{LoadedKey, LockAcquisition};
 use quorate_primitives::key::Key;
+use quorate_state::command::AcquireLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
@@ -128,8 +129,8 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
 
     // Node 3 takes the key's fill lease, the exclusive right to fetch it, for an hour.
     let key = Key::new(namespace, b"a").unwrap().fill_lease();
-    let lease = LockAcquisition { key, owner: "3".to_owned(), ttl_ms: 3_600_000, wait_until: Instant::now() };
-    cluster.at(3).locks().acquire(&lease, within(LONG)).await.unwrap();
+    let lease = AcquireLock { key, owner: "3".to_owned(), ttl_ms: 3_600_000 };
+    cluster.at(3).locks().try_acquire(lease, within(LONG)).await.unwrap();
     cluster.stop(3).await;
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));
     assert_eq!(origin.fetches.load(SeqCst), 1);

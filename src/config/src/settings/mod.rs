@@ -305,7 +305,7 @@ pub const SETTINGS: &[Setting] = &[
         value: "SIZE",
         default: Some("auto"),
         help: "The part of --memory-max that idempotency records may use; at the limit, new requests with an \
-             idempotency key are refused. auto: a sixteenth",
+             idempotency key are refused. auto: a sixteenth, and for short-lived records half of the free memory",
         apply: |s, t| assign(&mut s.node.idempotency_memory, (t != "auto").then(|| size(t)).transpose()),
     },
     Setting {

@@ -430,6 +430,8 @@ pub(crate) struct Waiter {
 pub(crate) type Waiters = Vec<Waiter>;
 
 impl BatchWorker {
+    /// Proposes the queued batches, one entry at a time, until the batcher is dropped. The entry is packed
+    /// only after all the waits below, so whatever arrives during one of them shares the entry.
     async fn run(mut self) {
         loop {
             let next = if self.received.is_empty() {
@@ -439,17 +441,28 @@ impl BatchWorker {
             };
             let Some(first) = next else { return };
 
+            // The first two waits make entries larger, because an entry costs every replica far more than a
+            // command does. No client waits for the clean-up of a transaction, so that waits for a write to
+            // share its entry. Under load, a small entry also waits briefly for those in flight.
             if first.batch.is_cleanup() && self.received.is_empty() {
                 self.await_other_proposal(first.since + CLEANUP_DELAY).await;
             }
             if !self.queued.fills_an_entry() {
                 self.window.gather().await;
             }
+
+            // The next two are backpressure. The window limits the bytes in flight, which the memory limit
+            // cannot see yet. The throttle slows the log while a replica cannot catch up otherwise.
             self.window.await_space(|| self.leadership.map.read().last_entry_bytes()).await;
             self.throttle.admit().await;
 
+            // A backup closes the gate for a moment, and waits for the entries that have a pass.
             let pass = self.gate.enter().await;
+
+            // On a slow network, the lease often runs out while its renewal is in flight. Waiting for that
+            // renewal avoids refusing the writes.
             self.leadership.await_lease().await;
+
             match self.ready_leadership().await {
                 Ok(leader) if first.batch.sets_namespaces() => self.set_namespaces(leader, first).await,
                 Ok(leader) => {

@@ -7,12 +7,12 @@
 //! invalid operation gets its own 400 and does not affect the others. A malformed body is rejected before
 //! anything executes.
 //!
-//! With an `Idempotency-Key`, the result of each write is *stored* in an idempotency record of its own. If
-//! the client repeats the batch, the writes that have a record return their stored results. The reads and
-//! the other writes execute again.
+//! With an `Idempotency-Key`, the result of each write is *stored* in an idempotency record of its own. So is
+//! that of each read whose key is written later in the batch, and such a read counts as a write here. If the
+//! client repeats the batch, the operations that have a record return their stored results, and the others
+//! execute again.
 
-use std::collections::BTreeMap;
-use std::mem::{Discriminant, discriminant};
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use axum::extract::State;
@@ -20,17 +20,17 @@ use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::{Caller, KeyAccess};
-use quorate_node::{BatchWrite, IdempotentOk, NameResolution, Read, WriteOk};
+use quorate_node::{IdempotentBatch, NameResolution, Read, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_runtime::task_supervision::YieldBudget;
-use quorate_state::command::{Command, Condition};
+use quorate_state::command::{Command, Condition, Get, IdempotentRequest, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
 use crate::extract::{DataRequest, RequestBody};
-use crate::idempotency::Idempotency;
+use crate::idempotency::{Idempotency, Sent};
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiResult, Problem, bad_request};
@@ -70,7 +70,7 @@ struct Item<'a> {
     preview: Option<Preview>,
 }
 
-/// The result of a successful write of a batch that has an idempotency key.
+/// The result of a successful operation whose result may be stored.
 #[derive(Serialize)]
 struct MarkedItem<'a> {
     #[serde(flatten)]
@@ -85,7 +85,7 @@ struct Batch<'a> {
     app: &'a AppState,
     caller: &'a Caller,
     query: &'a Query,
-    idempotency_key: Option<&'a IdempotencyKey>,
+    idempotency: &'a Idempotency,
     deadline: Instant,
 }
 
@@ -93,16 +93,51 @@ struct Batch<'a> {
 struct Placed {
     operation: Result<BatchOperation>,
     position: usize,
-    /// With an idempotency key, the position of the previous write to the same key. This write executes
-    /// only if the result of that one is stored. Otherwise a repetition of the batch could execute the
-    /// earlier write after this one.
-    follows: Option<usize>,
+    /// The operation's key and its identity, if its result is to be stored. It has them even if this copy
+    /// refuses it for a reason that another copy may not have.
+    request: Option<(Key, Box<IdempotentRequest>)>,
+}
+
+/// How an operation is executed. Consecutive operations of the same kind form a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RunKind {
+    Invalid,
+    Read,
+    Write,
+    /// A write with an idempotency key, or a read whose result is stored.
+    Stored,
+}
+
+impl Placed {
+    fn kind(&self) -> RunKind {
+        match (&self.operation, &self.request) {
+            (Err(_), _) => RunKind::Invalid,
+            (Ok(_), Some(_)) => RunKind::Stored,
+            (Ok(BatchOperation::Read(..)), None) => RunKind::Read,
+            (Ok(BatchOperation::Write(..)), None) => RunKind::Write,
+        }
+    }
+}
+
+impl BatchOperation {
+    fn target(&self) -> &NamespacedKey {
+        let (Self::Read(target, _) | Self::Write(target, _)) = self;
+        target
+    }
+
+    /// Returns the command that executes the operation in the log.
+    fn command(&self) -> Command {
+        match self {
+            Self::Read(_, read) => Command::Get(Get { key: read.key.clone(), part: read.part.clone() }),
+            Self::Write(_, command) => command.clone(),
+        }
+    }
 }
 
 /// The result of an operation that a group has executed.
 struct Executed {
     json: Box<RawValue>,
-    /// Whether the result is stored, if the operation is a write with an idempotency key.
+    /// Whether the result is stored, if the operation is of the kind `RunKind::Stored`.
     is_stored: Option<bool>,
 }
 
@@ -146,7 +181,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 async fn batch(
     State(app): State<AppState>,
     request: DataRequest,
-    Idempotency(idempotency_key): Idempotency,
+    idempotency: Idempotency,
     body: RequestBody,
 ) -> ApiResult {
     let DataRequest { caller, query, deadline } = request;
@@ -163,13 +198,7 @@ async fn batch(
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
     }
 
-    let batch = Batch {
-        app: &app,
-        caller: &caller,
-        query: &query,
-        idempotency_key: idempotency_key.as_ref(),
-        deadline,
-    };
+    let batch = Batch { app: &app, caller: &caller, query: &query, idempotency: &idempotency, deadline };
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
     let mut pending: Vec<usize> = (0..operations.len()).collect();
@@ -193,19 +222,19 @@ async fn batch(
         }
     }
 
-    respond(results.into_values().collect(), batch.idempotency_key)
+    respond(results.into_values().collect(), &idempotency)
 }
 
 /// Builds the response. It is marked as stored (`X-Quorate-Stored`) if the batch has writes, and the
 /// results of all of them are stored.
-fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -> ApiResult {
+fn respond(results: Vec<ItemResult>, idempotency: &Idempotency) -> ApiResult {
     let is_stored = |result: &ItemResult| result.as_ref().map_or(Some(false), |executed| executed.is_stored);
     let has_stored = results.iter().any(|result| is_stored(result) == Some(true));
     let has_unstored = results.iter().any(|result| is_stored(result) == Some(false));
 
     // A batch whose user is over the rate limit gets this far only so that it can return stored results. If
     // it has none, it is refused like a batch without an idempotency key.
-    if let Some(refusal) = idempotency_key.and_then(|key| key.refusal.as_ref()).filter(|_| !has_stored) {
+    if let Some(refusal) = idempotency.refusal.as_deref().filter(|_| !has_stored) {
         return Err(refusal.clone().into());
     }
 
@@ -213,7 +242,7 @@ fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -
     for result in results {
         items.push(match result {
             Ok(executed) => executed.json,
-            Err(error) if idempotency_key.is_some() => to_raw_json(&Problem::marked(&error, false))?,
+            Err(error) if idempotency.key.is_some() => to_raw_json(&Problem::marked(&error, false))?,
             Err(error) => problem(&error)?,
         });
     }
@@ -222,41 +251,72 @@ fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -
 
 /// Executes the operations at the `pending` positions.
 async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize]) -> Vec<ItemResult> {
+    let is_pending = |position: usize| pending.binary_search(&position).is_ok();
     let mut operations = Vec::with_capacity(pending.len());
-    let mut last_writes = BTreeMap::new();
     let mut budget = YieldBudget::start();
 
+    // With an idempotency key, finished operations are parsed too, because a pending one may follow them.
     for (position, text) in texts.iter().enumerate() {
-        let is_pending = pending.binary_search(&position).is_ok();
-
-        // With an idempotency key, finished operations are parsed too, because a pending write may follow
-        // one.
-        if !is_pending && batch.idempotency_key.is_none() {
-            continue;
+        if is_pending(position) || batch.idempotency.key.is_some() {
+            let operation = parse(batch.app, batch.caller, batch.query, text);
+            operations.push(Placed { operation, position, request: None });
+            budget.yield_if_exhausted().await;
         }
-
-        let operation = parse(batch.app, batch.caller, batch.query, text);
-        let mut follows = None;
-        if batch.idempotency_key.is_some()
-            && let Some(key) = written_key(batch.app, text, &operation)
-        {
-            follows = last_writes.insert(key, position);
-        }
-
-        if is_pending {
-            operations.push(Placed { operation, position, follows });
-        }
-        budget.yield_if_exhausted().await;
     }
-    run_all(batch, &operations).await
+    let Some(key) = &batch.idempotency.key else { return run_all(batch, None, &operations).await };
+
+    identify(batch.app, key, texts, &mut operations).await;
+    operations.retain(|placed| is_pending(placed.position));
+
+    let valid = operations.iter().filter_map(|placed| placed.operation.as_ref().ok());
+    let namespaces = valid.map(|operation| operation.target().key.namespace());
+    let refusal = batch.idempotency.refusal.as_deref();
+    let keyed = IdempotentBatch::admit(&batch.app.node, namespaces, refusal, batch.deadline);
+    run_all(batch, Some(&keyed), &operations).await
 }
 
-/// Returns the key that an operation writes, now or in a repetition of the batch.
-fn written_key(app: &AppState, text: &RawValue, operation: &Result<BatchOperation>) -> Option<Key> {
+/// Sets the request of each operation whose result is to be stored: every write, and every read whose key is
+/// written later. A repetition of the batch would otherwise show that later write to the read.
+async fn identify(app: &AppState, key: &IdempotencyKey, texts: &[&RawValue], operations: &mut [Placed]) {
+    let mut stored = Vec::new();
+    let mut written_later = BTreeSet::new();
+    for (position, placed) in operations.iter().enumerate().rev() {
+        let Some((target, is_write)) = access_of(app, texts[position], &placed.operation) else { continue };
+        if is_write {
+            written_later.insert(target.key.clone());
+        }
+        if written_later.contains(&target.key) {
+            stored.push((position, target));
+        }
+    }
+
+    // Each of these operations follows the record of the previous one on its key.
+    let mut last_records = BTreeMap::new();
+    let mut budget = YieldBudget::start();
+    for (position, target) in stored.into_iter().rev() {
+        let mut sent = Sent::default();
+        if let Ok(operation) = &operations[position].operation {
+            sent.add_command(&target, &operation.command());
+        }
+
+        let mut request = key.request(target.scope(Some(position)), sent.as_bytes());
+        request.follows = last_records.insert(target.key.clone(), request.record_key.clone());
+        operations[position].request = Some((target.key, request));
+        budget.yield_if_exhausted().await;
+    }
+}
+
+/// Returns the key of an operation that this or another copy of the batch may execute, and whether the
+/// operation writes it.
+fn access_of(
+    app: &AppState,
+    text: &RawValue,
+    operation: &Result<BatchOperation>,
+) -> Option<(NamespacedKey, bool)> {
     match operation {
-        Ok(BatchOperation::Write(target, _)) => Some(target.key.clone()),
-        // A repetition may execute this write, because permissions and limits can change, and can differ
-        // between nodes. A malformed operation fails every time.
+        Ok(operation) => Some((operation.target().clone(), matches!(operation, BatchOperation::Write(..)))),
+        // Permissions and limits can change, and can differ between nodes. A malformed operation fails every
+        // time.
         Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::TooLarge) => {
             let fields = OperationFields::parse(text.get().as_bytes()).ok()?;
             let target = resolve_key_fields(
@@ -265,9 +325,9 @@ fn written_key(app: &AppState, text: &RawValue, operation: &Result<BatchOperatio
                 fields.key.as_deref(),
                 fields.key_b64.as_deref(),
             );
-            target.ok().filter(|_| fields.op.as_deref() != Some("get")).map(|target| target.key)
+            Some((target.ok()?, fields.op.as_deref() != Some("get")))
         }
-        _ => None,
+        Err(_) => None,
     }
 }
 
@@ -329,92 +389,111 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
 
 /// Executes a batch, and returns the results in its order. The operations of different groups execute
 /// concurrently. Otherwise a run that waits for an unavailable group would use up the time of later runs.
-async fn run_all(batch: Batch<'_>, operations: &[Placed]) -> Vec<ItemResult> {
+async fn run_all(
+    batch: Batch<'_>,
+    keyed: Option<&IdempotentBatch<'_>>,
+    operations: &[Placed],
+) -> Vec<ItemResult> {
     // A batch of only reads or only writes is passed on whole. The node divides it among the groups anyway,
     // and applies one size limit to all its values.
-    let is_one_run = operations.windows(2).all(|pair| kind_of(&pair[0]) == kind_of(&pair[1]));
+    let is_one_run = operations.windows(2).all(|pair| pair[0].kind() == pair[1].kind());
     // The slot table is read only once. If it changed in between, two operations on one key could be
     // assigned to different groups, and lose their order.
     let metadata = batch.app.node.requests().router.metadata().filter(|_| !is_one_run);
 
     let mut by_group: BTreeMap<_, Vec<&Placed>> = BTreeMap::new();
     for placed in operations {
-        let group = match (&placed.operation, &metadata) {
-            (Ok(BatchOperation::Read(target, _) | BatchOperation::Write(target, _)), Some(metadata)) => {
-                metadata.group_of(target.key.slot())
-            }
-            _ => None,
+        let key = match (&placed.operation, &placed.request) {
+            (Ok(operation), _) => Some(&operation.target().key),
+            (Err(_), request) => request.as_ref().map(|(key, _)| key),
         };
+        let group = key.zip(metadata.as_ref()).and_then(|(key, metadata)| metadata.group_of(key.slot()));
         by_group.entry(group).or_default().push(placed);
     }
 
-    let results = join_all(by_group.values().map(|own| run_in_order(batch, own))).await;
+    let results = join_all(by_group.values().map(|own| run_in_order(batch, keyed, own))).await;
     let mut results: Vec<_> = by_group.values().flatten().zip(results.into_iter().flatten()).collect();
     results.sort_by_key(|(placed, _)| placed.position);
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Returns whether an operation is a read or a write, or `None` if it is invalid.
-fn kind_of(placed: &Placed) -> Option<Discriminant<BatchOperation>> {
-    placed.operation.as_ref().ok().map(discriminant)
-}
-
 /// Executes the operations one run at a time. Returns their results in order.
-async fn run_in_order(batch: Batch<'_>, operations: &[&Placed]) -> Vec<ItemResult> {
-    // `refusal` is set if the user is over its rate limit. Reads then fail, and writes can only get stored
-    // results.
-    let refusal = batch.idempotency_key.and_then(|key| key.refusal.as_ref());
+async fn run_in_order(
+    batch: Batch<'_>,
+    keyed: Option<&IdempotentBatch<'_>>,
+    operations: &[&Placed],
+) -> Vec<ItemResult> {
+    let node = &batch.app.node;
     let mut results = Vec::with_capacity(operations.len());
 
-    for run in operations.chunk_by(|a, b| kind_of(a) == kind_of(b)) {
-        let mut reads = Vec::new();
-        let mut writes = Vec::new();
-        for &Placed { operation, position, follows } in run {
-            match (operation, refusal) {
-                (Ok(BatchOperation::Read(..)), Some(refusal)) => {
-                    results.push(Err(refusal.clone().without_outcome()))
+    for run in operations.chunk_by(|a, b| a.kind() == b.kind()) {
+        let mut valid = Vec::with_capacity(run.len());
+        for placed in run {
+            match &placed.operation {
+                Ok(operation) => valid.push(operation),
+                Err(error) => {
+                    if let Some((keyed, (key, request))) = keyed.zip(placed.request.as_ref()) {
+                        keyed.record_refusal(key, request, error);
+                    }
+                    results.push(Err(error.clone()));
                 }
-                (Ok(BatchOperation::Read(target, read)), None) => reads.push((target, read.clone())),
-                (Ok(BatchOperation::Write(target, command)), _) => {
-                    writes.push((
-                        target,
-                        BatchWrite { command: command.clone(), position: *position, follows: *follows },
-                    ));
-                }
-                (Err(error), _) => results.push(Err(error.clone())),
             }
         }
 
-        if !reads.is_empty() {
-            execute_reads(batch.app, reads, batch.deadline, &mut results).await;
-        }
-        match batch.idempotency_key {
-            _ if writes.is_empty() => {}
-            Some(key) => execute_idempotent_writes(batch, writes, key, &mut results).await,
-            None => execute_writes(batch.app, writes, batch.deadline, &mut results).await,
+        match (run[0].kind(), keyed) {
+            (RunKind::Invalid, _) => {}
+            (RunKind::Read, _) => execute_reads(batch, keyed, &valid, &mut results).await,
+            (RunKind::Stored, Some(keyed)) => {
+                let requests = run.iter().filter_map(|placed| Some(placed.request.as_ref()?.1.clone()));
+                let written =
+                    keyed.write(valid.iter().map(|operation| operation.command()).zip(requests).collect());
+
+                let mut budget = YieldBudget::start();
+                for (operation, written) in valid.iter().zip(written.await) {
+                    results.push(written.and_then(|written| stored_item(batch.app, operation, written)));
+                    budget.yield_if_exhausted().await;
+                }
+            }
+            (RunKind::Write | RunKind::Stored, _) => {
+                let commands: Vec<Command> = valid.iter().map(|operation| operation.command()).collect();
+                let written = node.write_many(&commands, batch.deadline).await;
+
+                let mut budget = YieldBudget::start();
+                for ((operation, command), written) in valid.iter().zip(&commands).zip(written) {
+                    let item = written.and_then(|written| write_item(operation.target(), command, &written));
+                    results.push(item.map(|json| Executed { json, is_stored: None }));
+                    budget.yield_if_exhausted().await;
+                }
+            }
         }
     }
     results
 }
 
 async fn execute_reads(
-    app: &AppState,
-    run: Vec<(&NamespacedKey, Read)>,
-    deadline: Instant,
+    batch: Batch<'_>,
+    keyed: Option<&IdempotentBatch<'_>>,
+    run: &[&BatchOperation],
     results: &mut Vec<ItemResult>,
 ) {
-    let (targets, reads): (Vec<_>, Vec<_>) = run.into_iter().unzip();
+    let mut reads = Vec::with_capacity(run.len());
+    for operation in run {
+        if let BatchOperation::Read(_, read) = operation {
+            reads.push(read.clone());
+        }
+    }
     let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
-    let found = app.node.read_many(reads, deadline).await;
+    let found = match keyed {
+        Some(keyed) => keyed.read(reads).await,
+        None => batch.app.node.read_many(reads, batch.deadline).await,
+    };
 
     let mut budget = YieldBudget::start();
-    for (target, found) in targets.into_iter().zip(found) {
+    for (operation, found) in run.iter().zip(found) {
+        let target = operation.target();
         let item = match found {
             Ok(mut found) if is_preview => {
-                let preview = found.entry.as_mut().map(|entry| Preview {
-                    size: entry.len,
-                    preview_b64: encode_base64(&std::mem::take(&mut entry.value)),
-                });
+                let preview = found.entry.as_mut().map(Preview::take_from);
                 let meta = ResponseMeta::from_read(&found);
                 item(meta, response::from_read(target, &meta, found.entry.as_ref()), preview)
             }
@@ -432,50 +511,32 @@ async fn execute_reads(
     }
 }
 
-async fn execute_writes(
-    app: &AppState,
-    run: Vec<(&NamespacedKey, BatchWrite)>,
-    deadline: Instant,
-    results: &mut Vec<ItemResult>,
-) {
-    let (targets, commands): (Vec<_>, Vec<_>) =
-        run.into_iter().map(|(target, write)| (target, write.command)).unzip();
-    let result = app.node.write_many(&commands, deadline).await;
-
-    let mut budget = YieldBudget::start();
-    for ((target, command), result) in targets.into_iter().zip(&commands).zip(result) {
-        let item = result.and_then(|written| write_item(target, command, &written));
-        results.push(item.map(|json| Executed { json, is_stored: None }));
-        budget.yield_if_exhausted().await;
+impl Preview {
+    fn take_from(entry: &mut Entry) -> Self {
+        Self { size: entry.len, preview_b64: encode_base64(&std::mem::take(&mut entry.value)) }
     }
 }
 
-async fn execute_idempotent_writes(
-    batch: Batch<'_>,
-    run: Vec<(&NamespacedKey, BatchWrite)>,
-    key: &IdempotencyKey,
-    results: &mut Vec<ItemResult>,
-) {
-    let writes = run.iter().map(|(_, write)| write.clone()).collect();
-    let written = batch.app.node.write_many_idempotent(writes, key, batch.deadline).await;
+/// Returns the result of an operation of the kind `RunKind::Stored`, which says whether it really is stored.
+fn stored_item(app: &AppState, operation: &BatchOperation, mut written: WriteOk) -> ItemResult {
+    let stored = written.is_stored;
+    let meta = ResponseMeta::from_write(&written);
+    app.node.count_lookups(std::slice::from_ref(&written.reply));
 
-    let mut budget = YieldBudget::start();
-    for ((target, write), result) in run.iter().zip(written) {
-        results.push(result.and_then(|result| marked_item(target, &write.command, &result)));
-        budget.yield_if_exhausted().await;
+    let mut preview = None;
+    if let (BatchOperation::Read(_, read), Reply::Found(Some(entry))) = (operation, &mut written.reply)
+        && read.part == ValuePart::Preview
+    {
+        preview = Some(Preview::take_from(entry));
     }
-}
 
-/// Like [`write_item`], and says whether the result is stored.
-fn marked_item(target: &NamespacedKey, command: &Command, result: &IdempotentOk) -> ItemResult {
-    let stored = result.is_stored;
-    let json = match response::from_write(target, command, &result.written) {
+    let response = match &written.reply {
+        Reply::Found(entry) => response::from_read(operation.target(), &meta, entry.as_deref()),
+        _ => response::from_write(operation.target(), &operation.command(), &written),
+    };
+    let json = match response {
         Ok(KeyResponse { status, body }) => {
-            let meta = ResponseMeta::from_write(&result.written);
-            to_raw_json(&MarkedItem {
-                item: Item { status: status.as_u16(), meta, body, preview: None },
-                stored,
-            })
+            to_raw_json(&MarkedItem { item: Item { status: status.as_u16(), meta, body, preview }, stored })
         }
         Err(error) => to_raw_json(&Problem::marked(&error, stored)),
     };

@@ -2,6 +2,8 @@
 //! increases with each new owner. A write that names it in `X-Quorate-Fence` succeeds only while that owner
 //! holds the lock.
 
+use std::time::Duration;
+
 use axum::extract::{FromRequestParts, State};
 use axum::http::Method;
 use axum::http::request::Parts;
@@ -11,8 +13,7 @@ use quorate_api::error::ErrorKind::{
 };
 use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
-use quorate_node::{Fence, IdempotentOk, LockAcquisition, LockInfo, LockResult, lock_key, was_released};
-use quorate_primitives::key::Key;
+use quorate_node::{Fence, LockInfo, LockResult, Write, lock_key, was_released};
 use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{AcquireLock, Command, ReleaseLock};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use crate::extract::{DataRequest, JsonBody, segment};
 use crate::idempotency::{Idempotency, marked};
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
-use crate::response::json;
+use crate::response::{NamespacedKey, json};
 use crate::route::RouteAccess::Keys;
 use crate::route::parameters::{OWNER, WAIT};
 use crate::route::{HttpRoute, Input};
@@ -72,7 +73,7 @@ struct Released {
 
 /// A parsed and authorised lock request.
 struct LockRequest {
-    key: Key,
+    target: NamespacedKey,
     name: String,
     query: Query,
     deadline: Instant,
@@ -83,9 +84,10 @@ impl FromRequestParts<AppState> for LockRequest {
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
         let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
-        let namespace = app.node.namespace(&segment(parts, "{ns}", UnknownNamespace)?)?;
+        let namespace = segment(parts, "{ns}", UnknownNamespace)?;
+        let number = app.node.namespace(&namespace)?;
         let name = segment(parts, "{name}", BadKey)?;
-        let key = lock_key(namespace, name.as_bytes())?;
+        let key = lock_key(number, name.as_bytes())?;
 
         // Permissions are those of the equivalent Redis commands.
         let (command, access) = match parts.method {
@@ -94,7 +96,7 @@ impl FromRequestParts<AppState> for LockRequest {
             _ => ("get", KeyAccess::READ),
         };
         caller.check_key(command, access, &key)?;
-        Ok(Self { key, name, query, deadline })
+        Ok(Self { target: NamespacedKey { namespace, key }, name, query, deadline })
     }
 }
 
@@ -105,6 +107,11 @@ impl Input for LockRequest {
 }
 
 impl LockRequest {
+    fn write(&self, command: &Command, fence: Option<Fence>, idempotency: Idempotency) -> Write {
+        idempotency
+            .write(command.clone(), fence, &self.target, |sent| sent.add_command(&self.target, command))
+    }
+
     fn respond(self, lock: LockInfo) -> ApiResult {
         let LockInfo { owner, fence, expires_in_ms, .. } = lock;
         json(&LockView { name: self.name, owner, fence, expires_in_ms })
@@ -139,14 +146,14 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn get(State(app): State<AppState>, request: LockRequest) -> ApiResult {
     let free = || Error::of_read(Miss, "the lock is not held");
-    let lock = app.node.locks().get(&request.key, request.deadline).await?.ok_or_else(free)?;
+    let lock = app.node.locks().get(&request.target.key, request.deadline).await?.ok_or_else(free)?;
     request.respond(lock)
 }
 
 async fn put(
     State(app): State<AppState>,
     request: LockRequest,
-    Idempotency(idempotency_key): Idempotency,
+    idempotency: Idempotency,
     JsonBody(LockBody { owner, ttl_ms, fence }): JsonBody<LockBody>,
 ) -> ApiResult {
     let wait = request.query.wait("wait")?.unwrap_or_default();
@@ -157,29 +164,17 @@ async fn put(
         return Err(invalid_value(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
     }
 
-    let key = request.key.clone();
-    let locks = app.node.locks();
-    let (result, is_stored) = if let Some(number) = fence {
-        let fence = Fence { lock: key.clone(), number };
-        let renew = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
-        match &idempotency_key {
-            Some(name) => {
-                lock_result(app.node.write_idempotent(renew, Some(&fence), name, request.deadline).await?)
-            }
-            None => (LockResult::of(locks.write_fenced(vec![renew], &fence, request.deadline).await?), false),
-        }
-    } else {
-        let acquire = LockAcquisition { key, owner, ttl_ms, wait_until: Instant::now() + wait };
+    // A renewal names its fencing token, and never waits.
+    let key = request.target.key.clone();
+    let wait = if fence.is_some() { Duration::ZERO } else { wait };
+    let fence = fence.map(|number| Fence { lock: key.clone(), number });
+    let write = request.write(&Command::AcquireLock(AcquireLock { key, owner, ttl_ms }), fence, idempotency);
 
-        // The time spent waiting for the lock does not count towards the request timeout.
-        let deadline = request.deadline + wait;
-        match &idempotency_key {
-            Some(name) => lock_result(locks.acquire_idempotent(&acquire, name, deadline).await?),
-            None => (locks.acquire(&acquire, deadline).await, false),
-        }
-    };
+    // The time spent waiting for the lock does not count towards the request timeout.
+    let written = app.node.locks().acquire(write, Instant::now() + wait, request.deadline + wait).await?;
 
-    let response = match result {
+    let is_stored = written.is_stored;
+    let response = match LockResult::of(written) {
         Ok(LockResult::Acquired(lock)) => request.respond(lock),
         Ok(LockResult::Busy(LockInfo { owner, expires_in_ms, .. })) => {
             let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
@@ -190,27 +185,14 @@ async fn put(
     marked(response, is_stored)
 }
 
-/// Interprets the result of an idempotent acquisition, and returns whether it is stored, so that every
-/// retry with the same idempotency key gets it.
-fn lock_result(result: IdempotentOk) -> (Result<LockResult, Error>, bool) {
-    (LockResult::of(result.written), result.is_stored)
-}
-
-async fn delete(
-    State(app): State<AppState>,
-    request: LockRequest,
-    Idempotency(idempotency_key): Idempotency,
-) -> ApiResult {
+async fn delete(State(app): State<AppState>, request: LockRequest, idempotency: Idempotency) -> ApiResult {
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
-    let Some(name) = idempotency_key else {
-        return json(&Released {
-            released: app.node.locks().release(&request.key, owner, request.deadline).await?,
-        });
-    };
+    let release =
+        Command::ReleaseLock(ReleaseLock { key: request.target.key.clone(), owner: owner.to_owned() });
+    let written = app.node.write(request.write(&release, None, idempotency), request.deadline).await?;
 
-    let release = Command::ReleaseLock(ReleaseLock { key: request.key.clone(), owner: owner.to_owned() });
-    let result = app.node.write_idempotent(release, None, &name, request.deadline).await?;
-    let released = was_released(result.written).map_err(ApiError);
-    marked(released.and_then(|released| json(&Released { released })), result.is_stored)
+    let is_stored = written.is_stored;
+    let released = was_released(written).map_err(ApiError);
+    marked(released.and_then(|released| json(&Released { released })), is_stored)
 }

@@ -5,15 +5,13 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::read_consistency::Consistency;
-use quorate_node::errors::nothing_written;
-use quorate_node::{FillLease, Read, ReadOk};
-use quorate_state::command::{Condition, Content, Expiry, Tags};
-use quorate_state::map::{Entry, ValuePart};
+use quorate_node::{FillLease, ReadOk};
+use quorate_state::command::{Content, Expiry};
+use quorate_state::map::Entry;
 
 use crate::collections::CollectionView;
 use crate::extract::RequestBody;
-use crate::key_request::{KeyRead, KeyRequest, KeyWrite, ReadOutcome, read_key};
+use crate::key_request::{KeyRead, KeyWrite, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::query_string::Query;
 use crate::response::hit_headers;
@@ -64,33 +62,18 @@ async fn get(State(app): State<AppState>, read: KeyRead) -> ApiResult {
 
 async fn put(
     State(app): State<AppState>,
-    write: KeyWrite,
+    mut write: KeyWrite,
     headers: HeaderMap,
     body: RequestBody,
 ) -> ApiResult {
     reject_content_encoding(&headers)?;
     let expiry = expiry(&write.request.query, &headers)?;
     let bytes = body.bytes(app.value_bytes_max()).await?;
-    let mut value = HttpValue::from_raw(headers.get(header::CONTENT_TYPE), bytes)?;
+    let value = HttpValue::from_raw(headers.get(header::CONTENT_TYPE), bytes)?;
     if write.request.query.flag("keep_tags")? {
-        value.content = value.content.tagged(current_tags(&app, &write.request, write.condition).await?);
+        write.keep_tags(&app).await?;
     }
     write.write(&app, WriteOperation::Set(value, expiry)).await
-}
-
-/// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before
-/// the write.
-async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condition) -> Result<Tags> {
-    let Condition::Version(version) = condition else {
-        let detail = "keep_tags requires an If-Match header with the key's current version (its ETag)";
-        return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
-    };
-    let read = Read::new(key_request.target.key.clone(), Consistency::Linearizable, ValuePart::Metadata);
-    let found = app.node.read(read, key_request.deadline).await.map_err(nothing_written)?;
-
-    // If the version differs, the write will fail its condition, so the tags do not matter.
-    let entry = found.entry.filter(|entry| entry.version == version);
-    Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
 
 /// Rejects any `Content-Encoding` but `identity`: it is not stored, so reads could not report it.

@@ -12,7 +12,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::Caller;
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
-use quorate_primitives::key::Key;
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
@@ -94,44 +94,57 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 async fn txn(
     State(app): State<AppState>,
     request: DataRequest,
-    Idempotency(idempotency_key): Idempotency,
+    idempotency: Idempotency,
     headers: HeaderMap,
     body: RequestBody,
 ) -> ApiResult {
     let DataRequest { caller, query, deadline } = request;
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
-    let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
+    let compared: Vec<_> = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
     let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
     let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
+
     let commands =
         |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
-    let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
-    let command = Command::Branch(command);
+    let command = Command::Branch(Branch {
+        compared: compared.iter().map(|(target, condition)| (target.key.clone(), *condition)).collect(),
+        then: commands(&then),
+        otherwise: commands(&otherwise),
+    });
     caller.check_command(&command)?;
-    let fence = fence_of(&headers, &caller, &command)?;
 
-    let result = match (fence, idempotency_key, command) {
-        (fence, Some(key), command) => {
-            let result = app.node.write_idempotent(command, fence.as_ref(), &key, deadline).await?;
-            return idempotency::marked(respond(result.written, then, otherwise), result.is_stored);
+    let written_targets = then.iter().chain(&otherwise).map(|(target, _)| target);
+    let no_key = || bad_request("a transaction requires at least one comparison or operation");
+    let first = compared.iter().map(|(target, _)| target).chain(written_targets).next().ok_or_else(no_key)?;
+    let fence = fence_of(&headers, &caller, &command, first.key.namespace())?;
+
+    let write = idempotency.write(command, fence, first, |sent| {
+        sent.add(&("txn", compared.len(), then.len()));
+        for (target, condition) in &compared {
+            sent.add_key(target);
+            sent.add(condition);
         }
-        (Some(fence), None, Command::Branch(branch)) => {
-            app.node.locks().branch_fenced(&branch, &fence, deadline).await?
+        for (target, command) in then.iter().chain(&otherwise) {
+            sent.add_command(target, command);
         }
-        (_, None, command) => app.node.write(command, deadline).await?,
-    };
-    respond(result, then, otherwise)
+    });
+
+    let written = app.node.write(write, deadline).await?;
+    let is_stored = written.is_stored;
+    idempotency::marked(respond(written, then, otherwise), is_stored)
 }
 
 /// Parses `X-Quorate-Fence`, which makes the transaction conditional on a lock's fencing token. As for a
 /// single key, the lock is in the namespace of the keys.
-fn fence_of(headers: &HeaderMap, caller: &Caller, command: &Command) -> Result<Option<Fence>> {
-    let mut namespaces = command.keys().map(Key::namespace);
-    let no_key = || bad_request("a transaction requires at least one comparison or operation");
-    let namespace = namespaces.next().ok_or_else(no_key)?;
+fn fence_of(
+    headers: &HeaderMap,
+    caller: &Caller,
+    command: &Command,
+    namespace: NamespaceId,
+) -> Result<Option<Fence>> {
     let fence = parse_fence(headers, caller, namespace)?;
-    if fence.is_some() && namespaces.any(|other| other != namespace) {
+    if fence.is_some() && command.keys().any(|key| key.namespace() != namespace) {
         return Err(bad_request("with X-Quorate-Fence, all keys must be in the namespace of the lock"));
     }
     Ok(fence)
@@ -160,7 +173,7 @@ fn operations(
 }
 
 impl Comparison {
-    fn condition(&self, app: &AppState) -> Result<(Key, Condition)> {
+    fn condition(&self, app: &AppState) -> Result<(NamespacedKey, Condition)> {
         let condition = match (self.version, self.present) {
             (Some(version), None) => Condition::Version(version),
             (None, Some(true)) => Condition::Present,
@@ -173,7 +186,7 @@ impl Comparison {
         };
         let target =
             batch::resolve_key_fields(app, self.ns.as_deref(), self.key.as_deref(), self.key_b64.as_deref())?;
-        Ok((target.key, condition))
+        Ok((target, condition))
     }
 }
 
@@ -182,7 +195,7 @@ fn respond(
     then: Vec<(NamespacedKey, Command)>,
     otherwise: Vec<(NamespacedKey, Command)>,
 ) -> ApiResult {
-    let (meta, WriteOk { group, time_ms, reply }) = (ResponseMeta::from_write(&result), result);
+    let (meta, WriteOk { group, time_ms, reply, .. }) = (ResponseMeta::from_write(&result), result);
     let (succeeded, replies) = match reply {
         Reply::Branched { succeeded, replies } => (succeeded, replies),
         Reply::Rejected(rejection) => {
@@ -195,7 +208,7 @@ fn respond(
     let taken = if succeeded { then } else { otherwise };
     let results = taken.iter().zip(replies).map(|((target, command), reply)| match reply {
         Reply::Found(entry) => batch::read_item(target, meta, entry.as_deref()),
-        reply => batch::write_item(target, command, &WriteOk { group, time_ms, reply }),
+        reply => batch::write_item(target, command, &WriteOk::new(group, time_ms, reply)),
     });
     let body = TxnResponse { succeeded, group, time_ms, results: results.collect::<Result<_>>()? };
     Ok((StatusCode::OK, meta.headers(), json(&body)?).into_response())

@@ -39,7 +39,7 @@ fn read(entry: Option<Entry>) -> ReadOk {
 }
 
 fn write(reply: Reply) -> WriteOk {
-    WriteOk { group: 5, time_ms: GroupTime::from_ms(10_000), reply }
+    WriteOk::new(5, GroupTime::from_ms(10_000), reply)
 }
 
 fn written(created: bool, value: Option<&'static str>) -> Reply {

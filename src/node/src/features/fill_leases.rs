@@ -18,7 +18,7 @@ use quorate_config::read_consistency::Consistency;
 use quorate_primitives::NodeId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
-    AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
+    AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags, Txn,
 };
 use quorate_state::map::ValuePart;
 use quorate_transport::peer::PeerState;
@@ -214,12 +214,19 @@ impl FillLeases<'_> {
         // The leases of all clients have the same empty owner name. Without the second condition, clients
         // would therefore renew each other's lease.
         let watched = vec![(key.clone(), found.unchanged()), (key.fill_lease(), Condition::Absent)];
+        let txn = Command::Txn(Txn::new(watched, vec![Command::AcquireLock(lease)]));
+
         // If the outcome is unknown, the lease simply expires.
-        match self.node.locks().write_atomically(watched, vec![Command::AcquireLock(lease)], deadline).await {
-            Ok(WriteOk { reply: Reply::Written(written), .. }) => Ok(Some(written.version)),
-            Ok(other) => Err(refusal(other.reply).without_outcome()),
-            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(None),
-            Err(error) => Err(error.without_outcome()),
+        let written = self.node.write(txn, deadline).await.map_err(Error::without_outcome)?;
+        let reply = match written.reply {
+            Reply::Rejected(Rejection::VersionMismatch { .. }) => return Ok(None),
+            Reply::Many(mut replies) => replies.pop().unwrap_or(Reply::Done),
+            rejected => rejected,
+        };
+
+        match reply {
+            Reply::Written(written) => Ok(Some(written.version)),
+            other => Err(refusal(other).without_outcome()),
         }
     }
 

@@ -3,7 +3,7 @@
 
 pub(crate) mod blocked_keys;
 pub(crate) mod fill_leases;
-pub(crate) mod idempotency;
+pub(crate) mod idempotent_batch;
 pub(crate) mod import;
 pub(crate) mod locks;
 pub(crate) mod mirror;

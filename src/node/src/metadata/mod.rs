@@ -142,6 +142,10 @@ pub struct ClusterMetadata {
     /// above all versions that the lost entries may have used.
     #[serde(default)]
     pub version_floor: u64,
+    /// How far the cluster time is ahead of the meta group's time, in ms; see
+    /// [`ClusterClock`](crate::ClusterClock). It only grows.
+    #[serde(default)]
+    pub cluster_time_offset_ms: u64,
     /// The ids of the namespaces that have a name.
     pub namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any. A named namespace always has an entry.
@@ -234,6 +238,7 @@ impl BootstrapPlan {
             slot_epochs: (1..=self.groups).map(|group| (group, 1)).collect(),
             removed_groups: BTreeSet::new(),
             version_floor: 0,
+            cluster_time_offset_ms: 0,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
             namespaces_created: 0,

@@ -60,21 +60,20 @@ impl NodeInner {
     }
 
     fn idempotency_metrics(&self, scrape: &mut Scrape) {
-        let budget = self.requests.writer.admission.idempotency_budget();
+        let admission = &self.requests.writer.admission;
         let groups = self.storage.data_groups();
-        let usages: Vec<_> =
-            groups.map(|group| (group.id(), group.map().read().idempotency_usage(budget))).collect();
+        let usages: Vec<_> = groups.map(|group| (group.id(), admission.idempotency_usage(&group))).collect();
 
         let bytes = usages.iter().map(|(group, usage)| (group, usage.bytes));
         scrape.gauge("quorate_idempotency_bytes", "Bytes used by idempotency records.").by("group", bytes);
 
-        let budgets = usages.iter().map(|(group, _)| (group, budget));
-        let help = "Bytes that the idempotency records of all users may use.";
+        let budgets = usages.iter().map(|(group, usage)| (group, usage.budget_bytes));
+        let help = "Bytes that the idempotency records of all users may use, including free memory.";
         scrape.gauge("quorate_idempotency_budget_bytes", help).by("group", budgets);
 
         let ratios = usages.iter().map(|(group, usage)| (group, usage.fullest_percent as f64 / 100.0));
-        let help = "The part of its share of that budget that the fullest user has taken; at 1, its new \
-             requests with an idempotency key are refused.";
+        let help = "The part of its share of the fixed budget that the fullest user has taken; at 1, its new \
+             requests with an idempotency key are refused unless free memory takes their records.";
         scrape.gauge("quorate_idempotency_used_ratio", help).by("group", ratios);
     }
 

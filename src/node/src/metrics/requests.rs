@@ -229,7 +229,7 @@ mod tests {
     #[tokio::test]
     async fn writes_are_counted_by_protocol_and_outcome() {
         let operations = OperationMetrics::default();
-        let ok = |reply| Ok(WriteOk { group: 1, time_ms: GroupTime::ZERO, reply });
+        let ok = |reply| Ok(WriteOk::new(1, GroupTime::ZERO, reply));
         let result = [
             ok(Reply::Rejected(Rejection::NotOwner)),
             Err(Error::not_applied(ErrorKind::QueueFull, "x")),

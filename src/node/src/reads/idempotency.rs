@@ -27,7 +27,7 @@ impl Reader {
         for (request, found) in requests.iter().zip(self.read_many(&reads, deadline).await) {
             replays.push(found.map_err(nothing_written).map(|found| {
                 let reply = request.reply_from(found.entry?.value);
-                Some(WriteOk { group: found.group, time_ms: found.time_ms, reply })
+                Some(WriteOk::new(found.group, found.time_ms, reply))
             }));
         }
         replays

@@ -54,7 +54,7 @@ impl Requests {
         let txn = Txn::new(Vec::new(), commands);
         let result = self.coordinator.commit(Work::Txn(&txn), CommitOptions::default(), deadline).await;
         let (group, time_ms, replies) = match result {
-            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
+            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies), .. }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),
             Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
         };

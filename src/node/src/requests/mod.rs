@@ -5,7 +5,6 @@ mod consistent_read;
 mod flush;
 mod namespaces;
 mod pipeline;
-mod replay;
 mod write;
 
 use std::sync::Arc;

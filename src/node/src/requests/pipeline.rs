@@ -65,7 +65,7 @@ enum ReplyLimit<'a> {
 }
 
 impl Requests {
-    /// See [`crate::Node::write_pipeline`].
+    /// Executes writes that have been admitted. See [`crate::Node::write_pipeline`].
     pub(crate) async fn write_pipeline(
         &self,
         writes: &[Command],
@@ -73,10 +73,6 @@ impl Requests {
         acknowledge: Acknowledge,
         deadline: Instant,
     ) -> Completed<WriteOk> {
-        if let Err(error) = self.admit_writes(writes) {
-            return Completed { results: vec![Err(error); writes.len()], stop: None };
-        }
-
         let reply_bytes = AtomicUsize::new(0);
         let is_unordered = order == Order::PerGroup || self.may_reorder(writes);
 
@@ -283,7 +279,7 @@ impl Requests {
             // its own transaction.
             let work = if uses_names() { Work::Txn(&txn) } else { Work::Shared(&txn) };
             match self.coordinator.commit(work, CommitOptions::default(), deadline).await {
-                Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
+                Ok(WriteOk { group, time_ms, reply: Reply::Many(replies), .. }) => {
                     let mut replies = replies.into_iter();
                     for &index in &indexes {
                         let reply = match &writes[index] {
@@ -294,7 +290,7 @@ impl Requests {
                             _ => replies.next(),
                         };
                         let reply = reply.ok_or_else(|| missing_reply(group));
-                        results[index] = Some(reply.map(|reply| WriteOk { group, time_ms, reply }));
+                        results[index] = Some(reply.map(|reply| WriteOk::new(group, time_ms, reply)));
                     }
                     return None;
                 }

@@ -10,8 +10,6 @@ use quorate_group::{Batch, UsedNamespaces};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Replies, Reply};
-use quorate_telemetry::trace;
-use quorate_telemetry::trace::AccessKind;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -25,15 +23,17 @@ use crate::{Acknowledge, WriteOk};
 pub(super) type WriteResults = [Option<Result<WriteOk>>];
 
 impl Requests {
-    /// Executes one write. See [`crate::Node::write`].
-    pub(crate) async fn write(
+    /// Executes one write that has been admitted.
+    ///
+    /// # Errors
+    /// See [`crate::Node::write`].
+    pub async fn write(
         &self,
         command: &Command,
         acknowledge: Acknowledge,
         deadline: Instant,
     ) -> Result<WriteOk> {
         let writes = slice::from_ref(command);
-        self.admit_writes(writes)?;
 
         // The slot table is only a hint. If the slot has moved, or a transaction has locked the key, the
         // group rejects the command without applying it, so it is safe to send it again.
@@ -60,15 +60,6 @@ impl Requests {
 
         self.operations.written(writes, slice::from_ref(&result));
         result
-    }
-
-    /// Traces writes, and charges them to the rate limits of their namespaces.
-    pub(super) fn admit_writes(&self, writes: &[Command]) -> Result<()> {
-        let Some(first) = writes.first() else { return Ok(()) };
-        trace::record_access(AccessKind::Write, writes.len(), first.key());
-
-        let namespaces = writes.iter().filter_map(|write| Some(write.key()?.namespace()));
-        self.writer.admission.check_rate_limits(namespaces)
     }
 
     /// Sends the writes of a pipeline with these indexes as one batch, and records the results that are
@@ -155,7 +146,7 @@ fn settle(
     match response {
         Ok(Replies { time_ms, replies }) if replies.len() == indexes.len() => {
             for (&index, reply) in indexes.iter().zip(replies) {
-                results[index] = result_of(WriteOk { group, time_ms, reply }, deadline);
+                results[index] = result_of(WriteOk::new(group, time_ms, reply), deadline);
             }
         }
         Ok(Replies { replies, .. }) => {
@@ -218,7 +209,7 @@ mod tests {
     fn other_write_results_are_final() {
         let later = Instant::now() + Duration::from_secs(60);
         let reply = Reply::Rejected(Rejection::Missing);
-        let rejected = WriteOk { group: 1, time_ms: GroupTime::from_ms(5), reply: reply.clone() };
+        let rejected = WriteOk::new(1, GroupTime::from_ms(5), reply.clone());
         assert_eq!(result(Ok(reply), later), Some(Ok(rejected)));
         let unknown = Error::unknown(ErrorKind::Timeout, "late");
         assert_eq!(result(Err(unknown.clone()), later), Some(Err(unknown)));

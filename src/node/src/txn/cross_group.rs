@@ -6,9 +6,8 @@
 //! command there as a *dry run*, and commits the changes on the condition that the keys are unchanged.
 //! After a conflict, the next attempt first *latches* the keys, which makes other writes to them wait.
 //!
-//! An *idempotent* request (`once` in the code) stores its result in a *record*, from which later copies of
-//! the request get it. It may also have a *fencing token*, the number of a client's lock, and is refused if
-//! that token is stale.
+//! A [`Guarded`] command may have a fence, whose lock is then one of the keys that must be unchanged. It may
+//! also have an idempotency key, and then commits with its record (`idempotent.rs`).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,8 @@ use quorate_primitives::key::Key;
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::{
-    Branch, Command, Condition, Idempotent, LockValue, MoveElement, Rejection, Reply, StoreResult, Txn,
+    Branch, Command, Condition, Fence, Guarded, IdempotentRequest, LockValue, MoveElement, Rejection, Reply,
+    StoreResult, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use tokio::time::Instant;
@@ -66,12 +66,12 @@ impl Coordinator {
     fn divisible_branch<'a>(&self, command: &'a Command) -> Option<&'a Branch> {
         match command {
             // A plain branch needs no check: it comes from an HTTP transaction, whose operations have one
-            // key each. An idempotent request can wrap a command with keys in several groups.
+            // key each. A guarded command can wrap a command with keys in several groups.
             Command::Branch(branch) => Some(branch),
-            Command::Idempotent(once)
+            Command::Guarded(guarded)
                 if command.nested().all(|nested| self.router.is_one_group(nested.keys())) =>
             {
-                Some(&once.branch)
+                Some(&guarded.branch)
             }
             _ => None,
         }
@@ -171,14 +171,12 @@ impl OptimisticWork for DependentWrite<'_> {
         let coordinator = optimistic.coordinator;
         let command = self.command;
         let conflict = || Attempted::Conflict(command.keys().cloned().collect());
-        let once = if let Command::Idempotent(once) = command { Some(once) } else { None };
+        let guarded = if let Command::Guarded(guarded) = command { Some(guarded) } else { None };
+        let keyed = guarded.and_then(|guarded| Some((guarded, guarded.request.as_deref()?)));
 
-        if let Some(once) = once
-            && let Some(stored) = coordinator
-                .reader
-                .read_records(&[&once.request], optimistic.deadline.at())
-                .await
-                .swap_remove(0)?
+        if let Some((_, request)) = keyed
+            && let Some(stored) =
+                coordinator.reader.read_records(&[request], optimistic.deadline.at()).await.swap_remove(0)?
         {
             return Ok(Attempted::Done(stored));
         }
@@ -186,16 +184,23 @@ impl OptimisticWork for DependentWrite<'_> {
         let branch = coordinator.divisible_branch(command);
         let (mut scratch, watched) =
             coordinator.load_scratch(command, branch.is_some(), &mut self.fetched, optimistic).await?;
-        if let Some(once) = once
-            && let Err(stale) = check_fence(once, &scratch)
+        if let Some(fence) = guarded.and_then(|guarded| guarded.fence.as_deref())
+            && let Err(stale) = check_fence(fence, &scratch)
         {
-            return Ok(store_refusal(once, stale, optimistic).await?.map_or_else(conflict, Attempted::Done));
+            let refused = match keyed {
+                Some((guarded, request)) => store_refusal(guarded, request, stale, optimistic).await?,
+                None => {
+                    let group = coordinator.router.group_of(fence.lock.slot())?;
+                    Some(WriteOk::new(group, scratch.time_ms(), Reply::Rejected(stale)))
+                }
+            };
+            return Ok(refused.map_or_else(conflict, Attempted::Done));
         }
 
-        let (reply, mut commands) = match (branch, once) {
+        let (reply, mut commands) = match (branch, guarded) {
             (Some(branch), _) => choose_branch(&mut scratch, branch),
-            (None, Some(once)) => {
-                (scratch.run(&Command::Branch(once.branch.clone())), optimistic.changes_of(&scratch))
+            (None, Some(guarded)) => {
+                (scratch.run(&Command::Branch(guarded.branch.clone())), optimistic.changes_of(&scratch))
             }
             (None, None) => (scratch.run(command), optimistic.changes_of(&scratch)),
         };
@@ -212,10 +217,10 @@ impl OptimisticWork for DependentWrite<'_> {
             _ => Some(optimistic.namespace_epoch),
         };
         let txn = Txn { dry_run_epoch, ..Txn::new(watched, commands) };
-        let written = match once {
-            Some(once) => {
+        let written = match keyed {
+            Some((guarded, request)) => {
                 let dry_run_ms = branch.is_none().then(|| scratch.time_ms());
-                commit_with_record(once, &txn, reply.clone(), dry_run_ms, optimistic).await?
+                commit_with_record(guarded, request, &txn, reply.clone(), dry_run_ms, optimistic).await?
             }
             None => optimistic.commit(Work::Txn(&txn)).await?,
         };
@@ -234,10 +239,8 @@ impl OptimisticWork for DependentWrite<'_> {
     }
 }
 
-/// Checks the fencing token of an idempotent request, if it has one, against the lock that was read into
-/// `scratch`.
-fn check_fence(once: &Idempotent, scratch: &DryRun) -> Result<(), Rejection> {
-    let Some(fence) = &once.fence else { return Ok(()) };
+/// Checks a fencing token against the lock that was read into `scratch`.
+fn check_fence(fence: &Fence, scratch: &DryRun) -> Result<(), Rejection> {
     let lock = scratch.entry(&fence.lock, &ValuePart::Full).map(|entry| LockValue::parse(&entry.value));
     fence.check(lock.transpose()?.map(|lock| lock.fence))
 }
@@ -248,13 +251,14 @@ fn check_fence(once: &Idempotent, scratch: &DryRun) -> Result<(), Rejection> {
 /// With `dry_run_ms`, `result` comes from a dry run at that time. Otherwise it only says which branch was
 /// chosen, and the groups add their replies.
 async fn commit_with_record(
-    once: &Idempotent,
+    guarded: &Guarded,
+    request: &IdempotentRequest,
     txn: &Txn,
     result: Reply,
     dry_run_ms: Option<GroupTime>,
     optimistic: &mut OptimisticTxn<'_>,
 ) -> Result<Option<WriteOk>> {
-    let store = StoreResult { time_ms: dry_run_ms, ..record_of(once, result) };
+    let store = StoreResult { time_ms: dry_run_ms, ..record_of(guarded, request, result) };
     let work = IdempotentTxn { txn, store: &store, needs_replies: dry_run_ms.is_none() };
 
     match optimistic.commit(Work::Idempotent(work)).await? {
@@ -263,7 +267,7 @@ async fn commit_with_record(
         Some(WriteOk {
             reply: Reply::Rejected(refusal @ (Rejection::TooCostly | Rejection::OverBudget)),
             ..
-        }) => store_refusal(once, refusal, optimistic).await,
+        }) => store_refusal(guarded, request, refusal, optimistic).await,
         written => Ok(written),
     }
 }
@@ -271,12 +275,13 @@ async fn commit_with_record(
 /// Stores the final refusal of an idempotent request in its record. Returns `None` if another copy of the
 /// request has stored its result first.
 async fn store_refusal(
-    once: &Idempotent,
+    guarded: &Guarded,
+    request: &IdempotentRequest,
     refusal: Rejection,
     optimistic: &mut OptimisticTxn<'_>,
 ) -> Result<Option<WriteOk>> {
     let txn = Txn::new(Vec::new(), Vec::new());
-    let store = record_of(once, Reply::Rejected(refusal.clone()));
+    let store = record_of(guarded, request, Reply::Rejected(refusal.clone()));
     let work = IdempotentTxn { txn: &txn, store: &store, needs_replies: false };
 
     let mut written = optimistic.commit(Work::Idempotent(work)).await?;
@@ -290,10 +295,10 @@ async fn store_refusal(
 
 /// Returns the command that stores `result` as the request's record. A request that only deletes may use
 /// the reserved part of the memory for records.
-fn record_of(once: &Idempotent, result: Reply) -> StoreResult {
+fn record_of(guarded: &Guarded, request: &IdempotentRequest, result: Reply) -> StoreResult {
     StoreResult {
-        request: once.request.clone(),
-        uses_reserve: once.only_deletes(),
+        request: Box::new(request.clone()),
+        only_deletes: guarded.only_deletes(),
         result: Box::new(result),
         time_ms: None,
         positions: Vec::new(),

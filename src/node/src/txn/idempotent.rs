@@ -63,9 +63,7 @@ impl Coordinator {
 
         let last = responses.get_mut(&record_group).ok_or_else(|| missing_reply(record_group))?;
         match last.replies.pop() {
-            Some(reply @ Reply::Stored(_)) => {
-                Ok(WriteOk { group: record_group, time_ms: last.time_ms, reply })
-            }
+            Some(reply @ Reply::Stored(_)) => Ok(WriteOk::new(record_group, last.time_ms, reply)),
             _ => Ok(merge_replies(responses, &shares)?),
         }
     }

@@ -242,7 +242,7 @@ impl Coordinator {
         let locking = Locking { conflicts: u32::from(from < to), ..locking };
         let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
         let popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
-        Ok(WriteOk { group: from, time_ms: popped.time_ms, reply: last_reply(popped.replies, from)? })
+        Ok(WriteOk::new(from, popped.time_ms, last_reply(popped.replies, from)?))
     }
 
     /// Commits a transaction of one group in a single log entry.
@@ -260,7 +260,7 @@ impl Coordinator {
         match last_reply(replies, group)? {
             Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),
             Reply::Rejected(Rejection::NotOwner) => Err(Failure::Moving(group)),
-            reply => Ok(WriteOk { group, time_ms, reply }),
+            reply => Ok(WriteOk::new(group, time_ms, reply)),
         }
     }
 
@@ -341,7 +341,7 @@ fn last_reply(mut replies: Vec<Reply>, group: GroupId) -> Result<Reply> {
 }
 
 fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {
-    WriteOk { group, time_ms: GroupTime::ZERO, reply: Reply::Rejected(rejection) }
+    WriteOk::new(group, GroupTime::ZERO, Reply::Rejected(rejection))
 }
 
 /// Converts the error of an attempt that is known not to commit, so that it reports that nothing was

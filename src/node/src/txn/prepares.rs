@@ -290,7 +290,7 @@ impl<'a> Prepares<'a> {
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < give_up_at => continue,
                 Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Failure::Conflict(group),
                 Some(Reply::Rejected(Rejection::NotOwner)) => Failure::Moving(group),
-                Some(reply @ Reply::Rejected(_)) => Failure::Rejected(WriteOk { group, time_ms, reply }),
+                Some(reply @ Reply::Rejected(_)) => Failure::Rejected(WriteOk::new(group, time_ms, reply)),
                 _ => {
                     let detail = "internal error: unexpected reply to the prepare of a transaction";
                     Failure::Error(Error::unknown(ErrorKind::Internal, detail).group(group))

@@ -130,7 +130,7 @@ pub(super) fn merge_replies(mut responses: BTreeMap<GroupId, Replies>, shares: &
             all[index] = reply.shifted(by_ms);
         }
     }
-    Ok(WriteOk { group, time_ms, reply: Reply::Many(all) })
+    Ok(WriteOk::new(group, time_ms, Reply::Many(all)))
 }
 
 #[cfg(test)]

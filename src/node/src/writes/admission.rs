@@ -17,19 +17,19 @@ use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
-use quorate_primitives::{GroupId, NodeId};
+use quorate_primitives::{Few, GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
-use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
-use quorate_state::map::{Lookup, ValuePart};
+use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, RecordTerms, Stage, decode_commands};
+use quorate_state::map::{IdempotencyUsage, Lookup, ValuePart};
 use quorate_transport::peer::PeerState;
 
 use crate::limits::{
     DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,
     MEMORY_SCRIPT_RESERVE_DIVISOR, REPORT_INTERVAL,
 };
-use crate::memory_shares::group_quota;
-use crate::metadata::META_GROUP;
+use crate::memory_shares::{group_quota, keys_bytes_max};
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Router;
 use crate::rpc::Declined;
 use crate::storage::{Shortage, describe_gaps};
@@ -158,10 +158,6 @@ impl Admission {
         else {
             return own;
         };
-        let bytes_of = |group: GroupId| match storage.replicas.get(group) {
-            Some(replica) => replica.quotas().map_bytes(),
-            None => self.group_bytes.lock().get(&group).copied().unwrap_or(0),
-        };
         let mut fullest = own;
         for (node, limit) in self.memory_limits() {
             if limit >= own.limit || !metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&node)) {
@@ -170,7 +166,7 @@ impl Admission {
 
             // A peer's use is estimated: its log cache, and the data of its groups.
             let groups = metadata.groups.iter().filter(|(_, nodes)| nodes.contains(&node));
-            let used = log_cache_bytes(limit) + groups.map(|(&group, _)| bytes_of(group)).sum::<u64>();
+            let used = log_cache_bytes(limit) + groups.map(|(&group, _)| self.bytes_of(group)).sum::<u64>();
 
             // This compares the free memory, `limit - used`, without a subtraction that could underflow.
             if limit + fullest.used < fullest.limit + used {
@@ -306,21 +302,65 @@ impl Admission {
         others.chain([(storage.id, storage.memory_limit())]).collect()
     }
 
-    /// Returns the memory that the idempotency records (the stored results of requests that may be
-    /// repeated) of one group may use, in bytes. The groups on a node divide its budget equally.
-    pub fn idempotency_budget(&self) -> u64 {
+    /// Returns the memory that the idempotency records of a group may use. The groups on a node divide its
+    /// budget and its free memory equally. The caller sets the TTL.
+    pub(crate) fn record_terms(&self, group: GroupId) -> RecordTerms {
+        let config = self.router.storage.config();
         let memory_limit = if self.has_smaller_peer.load(Ordering::Relaxed) {
             self.memory_limits().into_values().min().unwrap_or(0)
         } else {
             self.router.storage.memory_limit()
         };
-        let node_budget = self.router.storage.config().idempotency_bytes(memory_limit);
+        let node_budget = config.idempotency_bytes(memory_limit);
 
-        let groups_per_node = self.router.metadata.with(|metadata| {
+        let terms = self.router.metadata.with(|metadata| {
             let replicas: usize = metadata.groups.values().map(BTreeSet::len).sum();
-            replicas.div_ceil(metadata.nodes.len().max(1))
+            let groups_per_node = replicas.div_ceil(metadata.nodes.len().max(1)).max(1) as u64;
+
+            // The budget does not count as free, even while it is unused. An operator who has chosen the
+            // memory for records gets no more than that.
+            let free_bytes = match config.idempotency_memory {
+                Some(_) => 0,
+                None => keys_bytes_max(memory_limit)
+                    .saturating_sub(node_budget)
+                    .saturating_sub(self.fullest_node_bytes(metadata, group)),
+            };
+            (node_budget / groups_per_node, free_bytes / groups_per_node)
         });
-        node_budget / groups_per_node.unwrap_or(1).max(1) as u64
+
+        let (budget_bytes, free_bytes) = terms.unwrap_or((node_budget, 0));
+        RecordTerms { ttl_ms: 0, budget_bytes, free_bytes, group }
+    }
+
+    /// Returns the memory that the idempotency records of a replica use, and may use.
+    pub fn idempotency_usage(&self, replica: &Group) -> IdempotencyUsage {
+        let terms = self.record_terms(replica.id());
+        replica.map().read().idempotency_usage(&terms)
+    }
+
+    /// Returns the most bytes that the groups take on any node of `group`.
+    fn fullest_node_bytes(&self, metadata: &ClusterMetadata, group: GroupId) -> u64 {
+        let Some(nodes) = metadata.groups.get(&group) else { return u64::MAX };
+
+        let mut totals: Few<u64> = Few::from_elem(0, nodes.len());
+        for (&other, other_nodes) in &metadata.groups {
+            if other_nodes.is_disjoint(nodes) {
+                continue;
+            }
+            let bytes = self.bytes_of(other);
+            for (total, node) in totals.iter_mut().zip(nodes) {
+                *total += if other_nodes.contains(node) { bytes } else { 0 };
+            }
+        }
+        totals.into_iter().max().unwrap_or(0)
+    }
+
+    /// Returns the size of a group's map, from the local replica or else from the reports of other nodes.
+    fn bytes_of(&self, group: GroupId) -> u64 {
+        match self.router.storage.replicas.get(group) {
+            Some(replica) => replica.quotas().map_bytes(),
+            None => self.group_bytes.lock().get(&group).copied().unwrap_or(0),
+        }
     }
 
     /// Fails with `disk-full` unless a majority of the group's voters has the disk space for a write.

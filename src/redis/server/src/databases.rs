@@ -45,7 +45,7 @@ pub(crate) fn check_plan(node: &ClusterNode, context: &Context, plan: &Plan) -> 
         let mut first = commands.first();
 
         // `CACHE.ONCE` wraps the actual command.
-        if let Some(once @ Command::Idempotent(_)) = first {
+        if let Some(once @ Command::Guarded(_)) = first {
             first = once.nested().next();
         }
         let destination = match first {

@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn partially_applied_write_is_unknown() {
-        let done = || Ok(WriteOk { group: 1, time_ms: GroupTime::from_ms(1), reply: Reply::Done });
+        let done = || Ok(WriteOk::new(1, GroupTime::from_ms(1), Reply::Done));
         let refused = || Err(Error::not_applied(ErrorKind::NoLeader, "d"));
         let unknown = || Err(Error::unknown(ErrorKind::Timeout, "d"));
         assert_outcome(&[done(), done()], None);

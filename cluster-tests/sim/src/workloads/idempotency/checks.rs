@@ -129,7 +129,12 @@ pub(super) fn summary(requests: &[Arc<Request>]) -> String {
         stored += usize::from(first.is_some());
         refused += usize::from(matches!(first, Some(Reply::Rejected(_) | Reply::Found(_))));
         replays += results.stored.len().saturating_sub(1);
-        late += usize::from(results.unstored.contains(&Reply::Rejected(Rejection::RequestExpired)));
+        late += usize::from(
+            results
+                .unstored
+                .iter()
+                .any(|reply| matches!(reply, Reply::Rejected(Rejection::RequestExpired { .. }))),
+        );
     }
 
     format!(

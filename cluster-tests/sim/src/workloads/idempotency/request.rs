@@ -3,16 +3,17 @@
 //! The cluster stores the first result of a write in an *idempotency record*, from which later copies get
 //! it.
 
+use std::slice;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_api::error::{Error, Outcome, Result};
-use quorate_api::idempotency::IdempotencyKey;
+use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
-use quorate_node::{BatchWrite, Fence, IdempotentOk, LockAcquisition, WriteOk};
+use quorate_node::{Acknowledge, Fence, IdempotentBatch, WriteOk};
 use quorate_primitives::time::ClusterTime;
-use quorate_state::command::{AcquireLock, Command, LockValue, Rejection, Reply};
+use quorate_state::command::{Command, Guarded, LockValue, Rejection, Reply};
 use tokio::time::{Instant, sleep};
 
 /// The timeout of one copy.
@@ -76,12 +77,16 @@ impl Request {
         let deadline = Instant::now() + COPY_TIMEOUT;
 
         if self.kind == Kind::Batch {
-            let mut batch = Vec::with_capacity(self.writes.len());
+            let mut operations = Vec::with_capacity(self.writes.len());
             for (position, write) in self.writes.iter().enumerate() {
-                batch.push(BatchWrite { command: write.command.clone(), position, follows: write.follows });
+                let mut request = key.request(scope_of(&write.command, Some(position)), b"");
+                request.follows =
+                    write.follows.map(|earlier| key.record_key(scope_of(&write.command, Some(earlier))));
+                operations.push((write.command.clone(), request));
             }
 
-            let results = node.write_many_idempotent(batch, &key, deadline).await;
+            let results =
+                IdempotentBatch::admit(node, [].into_iter(), None, deadline).write(operations).await;
             for (write, result) in self.writes.iter().zip(results) {
                 write.record(result);
             }
@@ -89,13 +94,14 @@ impl Request {
         }
 
         let write = &self.writes[0];
-        write.record(match write.command.clone() {
-            Command::AcquireLock(AcquireLock { key: lock, owner, ttl_ms }) => {
-                let wait_until = Instant::now() + LOCK_WAIT;
-                let acquisition = LockAcquisition { key: lock, owner, ttl_ms, wait_until };
-                node.locks().acquire_idempotent(&acquisition, &key, deadline).await
-            }
-            command => node.write_idempotent(command, self.fence.as_ref(), &key, deadline).await,
+        let copy = quorate_node::Write {
+            fence: self.fence.clone().map(Box::new),
+            idempotency: Some(key.request(scope_of(&write.command, None), b"")),
+            ..write.command.clone().into()
+        };
+        write.record(match write.command {
+            Command::AcquireLock(_) => node.locks().acquire(copy, Instant::now() + LOCK_WAIT, deadline).await,
+            _ => node.write(copy, deadline).await,
         });
     }
 
@@ -106,24 +112,26 @@ impl Request {
         self.writes[0].record(self.write_stalled(node, &key, stall_ms).await);
     }
 
-    /// Performs the steps of `Node::write_idempotent` one by one, and sleeps between them. Computation
+    /// Performs the steps of `Node::write` one by one, and sleeps between them. Computation
     /// takes no simulated time, so a pause of the process could never fall between these steps.
     async fn write_stalled(
         &self,
         node: &ClusterNode,
         key: &IdempotencyKey,
         stall_ms: u64,
-    ) -> Result<IdempotentOk> {
-        let (mut once, shape) = key.wrap(self.writes[0].command.clone(), self.fence.as_ref(), None)?;
-        node.set_record_terms(&mut once.request)?;
+    ) -> Result<WriteOk> {
+        let command = self.writes[0].command.clone();
+        let request = key.request(scope_of(&command, None), b"");
+        let mut command =
+            Command::Guarded(Guarded::new(command, self.fence.clone().map(Box::new), Some(request)));
+        node.set_record_terms(&mut command)?;
 
         sleep(Duration::from_millis(stall_ms)).await;
 
-        let written = node.write(Command::Idempotent(once), Instant::now() + COPY_TIMEOUT).await?;
-        let unwrapped = shape.unwrap(written.reply)?;
-        let (group, time_ms) = unwrapped.stored_at.unwrap_or((written.group, written.time_ms));
-        let written = WriteOk { group, time_ms, reply: unwrapped.reply };
-        Ok(IdempotentOk { written, is_stored: unwrapped.stored_at.is_some() })
+        let deadline = Instant::now() + COPY_TIMEOUT;
+        let mut result = node.requests().write(&command, Acknowledge::AfterCommit, deadline).await;
+        node.unwrap_results(&[command], slice::from_mut(&mut result), deadline).await;
+        result
     }
 
     /// Counts a copy as sent, and returns its key. Returns `None` if the request needs the cluster time
@@ -132,7 +140,7 @@ impl Request {
         if let Some(validity_ms) = self.validity_ms
             && self.valid_until_ms.get().is_none()
         {
-            self.valid_until_ms.set(node.cluster_time_ms()?.plus_ms(validity_ms).as_ms()).ok()?;
+            self.valid_until_ms.set(node.cluster_clock().now()?.plus_ms(validity_ms).as_ms()).ok()?;
         }
 
         for write in &self.writes {
@@ -143,7 +151,7 @@ impl Request {
         let valid_until_ms = self.valid_until_ms.get().copied();
         Some(IdempotencyKey {
             name,
-            valid_until_ms: valid_until_ms.map(ClusterTime::from_ms),
+            valid_until: valid_until_ms.map(ClusterTime::from_ms),
             ..IdempotencyKey::default()
         })
     }
@@ -161,11 +169,11 @@ impl Request {
 }
 
 impl Write {
-    fn record(&self, result: Result<IdempotentOk>) {
+    fn record(&self, result: Result<WriteOk>) {
         let mut results = self.results.lock();
         match result {
-            Ok(IdempotentOk { written, is_stored: true }) => results.stored.push(written),
-            Ok(IdempotentOk { written, is_stored: false }) => {
+            Ok(written) if written.is_stored => results.stored.push(written),
+            Ok(written) => {
                 results.possible_executions -= usize::from(is_refusal_of_copy(&written.reply));
                 results.unstored.push(written.reply);
             }
@@ -177,10 +185,16 @@ impl Write {
     }
 }
 
+fn scope_of(command: &Command, position: Option<usize>) -> RecordScope<'_> {
+    RecordScope { namespace: "default", first_key: command.key().expect("every request has a key"), position }
+}
+
 /// Returns whether a reply refuses only one copy, so that it need not be stored.
 pub(super) fn is_refusal_of_copy(reply: &Reply) -> bool {
     match reply {
-        Reply::Rejected(rejection) => rejection.is_transient() || *rejection == Rejection::RequestExpired,
+        Reply::Rejected(rejection) => {
+            rejection.is_transient() || matches!(rejection, Rejection::RequestExpired { .. })
+        }
         Reply::Many(replies) | Reply::Branched { replies, .. } => {
             !replies.is_empty() && replies.iter().all(is_refusal_of_copy)
         }

@@ -3,30 +3,30 @@
 use quorate_primitives::time::{ClusterTime, GroupTime};
 
 use super::*;
-use crate::map::SlotSet;
+use crate::map::{Position, SlotSet};
 
 /// Returns a request that is kept for 100 ms.
 fn request(name: u8, valid_until_ms: Option<u64>) -> Box<IdempotentRequest> {
-    Box::new(IdempotentRequest {
-        record_key: k().idempotency_record(0, &[name]),
-        digest: [name; 16],
-        valid_until_ms: valid_until_ms.map(ClusterTime::from_ms),
-        ttl_ms: 100,
-        budget_bytes: 1 << 20,
-        group: 7,
-    })
+    let record_key = k().idempotency_record(0, &[name]);
+    let mut request =
+        IdempotentRequest::new(record_key, [name; 16], valid_until_ms.map(ClusterTime::from_ms));
+    request.terms = RecordTerms { ttl_ms: 100, budget_bytes: 1 << 20, free_bytes: 0, group: 7 };
+    Box::new(request)
 }
 
 /// Wraps a command, so that it is executed only once for all copies of `request`.
-fn once(request: Box<IdempotentRequest>, command: Command) -> Idempotent {
-    let branch = Branch { compared: Vec::new(), then: vec![command], otherwise: Vec::new() };
-    Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch }
+fn once(request: Box<IdempotentRequest>, command: Command) -> Guarded {
+    Guarded::new(command, None, Some(request))
+}
+
+fn expired(remembered_ms: u64) -> Rejection {
+    Rejection::RequestExpired { remembered: ClusterTime::from_ms(remembered_ms) }
 }
 
 /// Returns an idempotent increment of `k`, whose value therefore counts the executions. `name` identifies
 /// the request.
 fn counted(name: u8, valid_until_ms: u64) -> Command {
-    Command::Idempotent(once(request(name, Some(valid_until_ms)), incr(1, Some(0))))
+    Command::Guarded(once(request(name, Some(valid_until_ms)), incr(1, Some(0))))
 }
 
 fn lock_key() -> Key {
@@ -67,7 +67,7 @@ fn copy_gets_the_same_record_and_changes_nothing() {
     assert_eq!(fixture.entry().value, "1");
 
     let other = Box::new(IdempotentRequest { digest: [2; 16], ..*request(1, Some(5_000)) });
-    let reused = Command::Idempotent(once(other, incr(1, None)));
+    let reused = Command::Guarded(once(other, incr(1, None)));
     assert_eq!(fixture.rejected(reused), Rejection::IdempotencyKeyReused);
 }
 
@@ -76,7 +76,7 @@ fn failed_condition_is_stored() {
     let mut fixture = Fixture::new();
     fixture.run(set("taken"));
     let create = set_full("mine", Content::Octets, Expiry::Never, Condition::Absent);
-    let create = Command::Idempotent(once(request(1, None), create));
+    let create = Command::Guarded(once(request(1, None), create));
 
     let refused = fixture.run(create.clone());
     assert_eq!(result_of(&refused), only(Reply::Rejected(mismatch(Some(1)))));
@@ -93,13 +93,13 @@ fn copy_is_refused_whether_or_not_its_expired_record_is_removed() {
 
     // The entry in which the record expires removes it only after its commands.
     let late = arbitrary::packed(fixture.0.time_ms().plus_ms(100).as_ms(), 0, &[counted(1, 5_000)]);
-    assert_eq!(fixture.0.apply(&late).unwrap().replies, [Reply::Rejected(Rejection::RequestExpired)]);
+    assert_eq!(fixture.0.apply(&late).unwrap().replies, [Reply::Rejected(expired(5_000))]);
 
     assert_eq!(
         (fixture.0.key_count(), fixture.0.expired_requests_until_ms()),
         (1, ClusterTime::from_ms(5_000))
     );
-    assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::RequestExpired);
+    assert_eq!(fixture.rejected(counted(1, 5_000)), expired(5_000));
     assert_eq!(fixture.entry().value, "1");
 
     // A request that is valid for longer than every expired one cannot be a copy of them, so it is
@@ -144,10 +144,7 @@ fn time_of_expired_requests_is_part_of_the_state_and_arrives_with_slots() {
         destination(ClusterTime::from_ms(5_000)).0.digest(),
         destination(ClusterTime::ZERO).0.digest()
     );
-    assert_eq!(
-        destination(ClusterTime::from_ms(5_000)).rejected(counted(1, 5_000)),
-        Rejection::RequestExpired
-    );
+    assert_eq!(destination(ClusterTime::from_ms(5_000)).rejected(counted(1, 5_000)), expired(5_000));
 }
 
 #[test]
@@ -155,10 +152,7 @@ fn fenced_write_is_replayed_after_its_lock_is_lost() {
     let mut fixture = Fixture::new();
     let fence = Some(Box::new(Fence { lock: lock_key(), number: fixture.written(acquire("a")).version }));
     let fenced = |name| {
-        Command::Idempotent(Idempotent {
-            fence: fence.clone(),
-            ..once(request(name, None), incr(1, Some(0)))
-        })
+        Command::Guarded(Guarded { fence: fence.clone(), ..once(request(name, None), incr(1, Some(0))) })
     };
     let first = fixture.run(fenced(1));
 
@@ -173,7 +167,8 @@ fn only_the_last_attempt_stores_that_a_lock_is_busy() {
     let mut fixture = Fixture::new();
     fixture.run(acquire("a"));
     let attempt = |waits_for_lock| {
-        Command::Idempotent(Idempotent { waits_for_lock, ..once(request(1, None), acquire("b")) })
+        let request = Box::new(IdempotentRequest { waits_for_lock, ..*request(1, None) });
+        Command::Guarded(once(request, acquire("b")))
     };
 
     assert!(matches!(fixture.run(attempt(true)), Reply::Branched { .. }));
@@ -190,11 +185,12 @@ fn only_the_last_attempt_stores_that_a_lock_is_busy() {
 #[test]
 fn write_of_a_batch_waits_for_the_record_of_the_previous_one() {
     let mut fixture = Fixture::new();
-    let follows = Some(Box::new(request(1, None).record_key));
-    let second = Command::Idempotent(Idempotent { follows, ..once(request(2, None), set("second")) });
+    let follows = Some(request(1, None).record_key);
+    let second =
+        Command::Guarded(once(Box::new(IdempotentRequest { follows, ..*request(2, None) }), set("second")));
 
     assert_eq!(fixture.rejected(second.clone()), Rejection::EarlierWriteNotStored);
-    fixture.run(Command::Idempotent(once(request(1, None), set("first"))));
+    fixture.run(Command::Guarded(once(request(1, None), set("first"))));
     fixture.run(second);
     assert_eq!(fixture.entry().value, "second");
 }
@@ -205,10 +201,10 @@ fn large_result_leaves_a_marker() {
     fixture.run(set(&"x".repeat(request(1, None).record_bytes_max())));
     let mut take = once(request(1, None), Command::Get(Get::full(k())));
     take.branch.then.push(delete(Condition::None));
-    assert!(matches!(fixture.run(Command::Idempotent(take.clone())), Reply::Branched { .. }));
+    assert!(matches!(fixture.run(Command::Guarded(take.clone())), Reply::Branched { .. }));
 
     fixture.run(set("new"));
-    let copy = fixture.run(Command::Idempotent(take));
+    let copy = fixture.run(Command::Guarded(take));
     assert_eq!(result_of(&copy), Reply::Rejected(Rejection::ResultNotStored));
     assert_eq!(fixture.entry().value, "new");
 }
@@ -218,7 +214,7 @@ fn prepare_last(id: u128) -> Command {
     let replies = vec![Reply::Length(0), Reply::Length(2)];
     let store = StoreResult {
         request: request(1, Some(5_000)),
-        uses_reserve: false,
+        only_deletes: false,
         result: Box::new(Reply::Branched { succeeded: true, replies }),
         time_ms: Some(GroupTime::from_ms(50)),
         positions: vec![1],
@@ -233,7 +229,7 @@ fn record_of_a_cross_group_transaction_commits_and_aborts_with_it() {
     fixture.run(prepare_last(1));
     assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::Locked);
     fixture.run(Command::Finish(Finish { id: TxnId(1), commits: false }));
-    assert_eq!(fixture.0.key_count(), 0);
+    assert_eq!((fixture.0.key_count(), fixture.0.record_count()), (0, 0));
 
     let Reply::Many(replies) = fixture.run(prepare_last(2)) else { panic!("not prepared") };
     fixture.run(Command::Finish(Finish { id: TxnId(2), commits: true }));
@@ -245,5 +241,94 @@ fn record_of_a_cross_group_transaction_commits_and_aborts_with_it() {
     assert_eq!(fixture.rejected(prepare_last(3)), mismatch(None));
 
     fixture.tick(100);
-    assert_eq!(fixture.rejected(prepare_last(4)), Rejection::RequestExpired);
+    assert_eq!(fixture.rejected(prepare_last(4)), expired(5_000));
+}
+
+#[test]
+fn fence_without_an_idempotency_key_stores_nothing() {
+    let mut fixture = Fixture::new();
+    let fence = Some(Box::new(Fence { lock: lock_key(), number: fixture.written(acquire("a")).version }));
+    let fenced = Command::Guarded(Guarded::new(incr(1, Some(0)), fence, None));
+    assert!(matches!(ReplyShape::Single.reply(fixture.run(fenced.clone())), Reply::Written(_)));
+
+    fixture.run(release("a"));
+    assert_eq!(fixture.rejected(fenced), Rejection::StaleFence { fence: 1 });
+    assert_eq!((&fixture.entry().value[..], fixture.0.record_count()), (&b"1"[..], 0));
+}
+
+#[test]
+fn skipped_write_is_never_executed() {
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Guarded(Guarded::skip(k(), request(1, None))));
+
+    let late = fixture.run(Command::Guarded(once(request(1, None), set("late"))));
+    assert_eq!(ReplyShape::Single.reply(result_of(&late)), Reply::Rejected(Rejection::Skipped));
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+}
+
+#[test]
+fn flush_keeps_the_records_and_still_detaches_whole_tables() {
+    for namespace in [None, Some(0)] {
+        let mut fixture = Fixture::new();
+        let first = fixture.run(counted(1, 5_000));
+
+        fixture.run(Command::Flush(Flush::all_slots(namespace)));
+        assert!(fixture.0.take_dropped().is_some_and(|dropped| dropped.has_slots()), "{namespace:?}");
+
+        assert_eq!(fixture.run(counted(1, 5_000)), first, "{namespace:?}");
+        assert_eq!(
+            (fixture.0.get(&k()), fixture.0.expired_requests_until_ms()),
+            (Lookup::Miss, ClusterTime::ZERO)
+        );
+    }
+}
+
+#[test]
+fn flush_keeps_the_record_of_a_prepared_transaction() {
+    let mut fixture = Fixture::new();
+    let Reply::Many(replies) = fixture.run(prepare_last(1)) else { panic!("not prepared") };
+    fixture.run(Command::Flush(Flush::all_slots(None)));
+    fixture.run(Command::Finish(Finish { id: TxnId(1), commits: true }));
+
+    assert_eq!(fixture.run(counted(1, 5_000)), replies[1]);
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+}
+
+/// Reads wait for a tick while the next expiry time has passed, and records expire all the time.
+#[test]
+fn records_need_ticks_but_delay_no_read() {
+    let mut fixture = Fixture::new();
+    fixture.run(counted(1, 5_000));
+
+    assert_eq!(fixture.0.next_expiry_time(), None);
+    assert_eq!(fixture.0.next_removal_time(), Some(fixture.0.time_ms().plus_ms(100)));
+}
+
+#[test]
+fn records_are_copied_with_their_slots_in_chunks_of_any_size() {
+    let mut source = Fixture::new();
+    for name in 0..20 {
+        let mut lasting = request(name, Some(5_000));
+        lasting.terms.ttl_ms = 5_000;
+        source.run(Command::Guarded(once(lasting, incr(1, Some(0)))));
+    }
+
+    for chunk_bytes in [1, 500, 1 << 20] {
+        let id = TxnId(1);
+        let mut destination = Fixture::new();
+        destination.run(Command::AssignSlots(AssignSlots { epoch: 9, slots: SlotSet::none() }));
+
+        let mut start = Some(SlotSet::all());
+        let mut next = Some(Position::default());
+        while let Some(from) = next {
+            let (keys, after) = source.0.migration_source().copy_chunk(&SlotSet::all(), from, chunk_bytes);
+            destination.run(Command::CopySlots(CopySlots { id, start: start.take(), keys }));
+            next = after;
+        }
+        assert_eq!((destination.0.key_count(), destination.0.record_count()), (1, 20));
+
+        // An aborted migration takes the records away again.
+        destination.run(Command::Finish(Finish { id, commits: false }));
+        assert_eq!((destination.0.record_count(), destination.0.bytes()), (0, 0));
+    }
 }

@@ -2,12 +2,17 @@
 //! refused request succeeds after the time that the refusal states.
 
 use quorate_primitives::key::NamespaceId;
-use quorate_primitives::limits::{IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_TTL_MS};
+use quorate_primitives::limits::{
+    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_SURPLUS_TTL_MS_MAX, IDEMPOTENCY_TTL_MS,
+};
 
 use super::*;
 use crate::map::{Position, ValuePart};
 
 const BUDGET_BYTES: u64 = 32 << 10;
+/// The terms in a full cache.
+const TERMS: RecordTerms =
+    RecordTerms { ttl_ms: IDEMPOTENCY_TTL_MS, budget_bytes: BUDGET_BYTES, free_bytes: 0, group: 1 };
 /// No record of an increment is larger than this. In this crate's tests, the map stores even short values
 /// out of line, which costs more than in a server.
 const RECORD_BYTES_MAX: u64 = 200;
@@ -26,16 +31,13 @@ fn record_key(owner: NamespaceId, number: u64) -> Key {
 
 /// Returns the request `number` of a user, whose record is kept for `ttl_ms`.
 fn keyed_for(ttl_ms: u64, owner: NamespaceId, number: u64, command: Command) -> Command {
-    let request = Box::new(IdempotentRequest {
-        record_key: record_key(owner, number),
-        digest: [0; 16],
-        valid_until_ms: None,
-        ttl_ms,
-        budget_bytes: BUDGET_BYTES,
-        group: 1,
-    });
-    let branch = Branch { compared: Vec::new(), then: vec![command], otherwise: Vec::new() };
-    Command::Idempotent(Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch })
+    keyed_with(RecordTerms { ttl_ms, ..TERMS }, owner, number, command)
+}
+
+fn keyed_with(terms: RecordTerms, owner: NamespaceId, number: u64, command: Command) -> Command {
+    let request =
+        IdempotentRequest { terms, ..IdempotentRequest::new(record_key(owner, number), [0; 16], None) };
+    Command::Guarded(Guarded::new(command, None, Some(Box::new(request))))
 }
 
 fn keyed(owner: NamespaceId, number: u64, command: Command) -> Command {
@@ -75,7 +77,7 @@ impl Fixture {
     }
 
     fn record_bytes(&self) -> u64 {
-        self.0.idempotency_usage(BUDGET_BYTES).bytes
+        self.0.idempotency_usage(&TERMS).bytes
     }
 
     /// Lets `ms` pass with the ticks of an idle group. The time after the last tick has no entry.
@@ -112,10 +114,10 @@ fn clients_without_credentials_use_the_whole_budget_but_do_not_shut_out_a_user()
 fn usage_reaches_100_percent_exactly_when_requests_are_refused() {
     let mut fixture = Fixture::new();
     for number in 0..200 {
-        let percent = fixture.0.idempotency_usage(BUDGET_BYTES).fullest_percent;
+        let percent = fixture.0.idempotency_usage(&TERMS).fullest_percent;
         assert_eq!(fixture.admits(keyed(ALICE, number, increment())), percent < 100, "at {percent} %");
     }
-    assert_eq!(fixture.0.idempotency_usage(BUDGET_BYTES).fullest_percent, 100);
+    assert_eq!(fixture.0.idempotency_usage(&TERMS).fullest_percent, 100);
 }
 
 #[test]
@@ -189,10 +191,11 @@ fn stated_wait_suffices_if_the_large_records_expire_last() {
     }
 
     // The record of a read contains the value, so two reads nearly fill the user's half of the budget.
-    fixture.run(set(&"v".repeat(7_500)));
+    fixture.run(set(&"v".repeat(4_500)));
     for number in 20..22 {
         assert!(fixture.admits(keyed(ALICE, number, Command::Get(Get::full(k())))));
     }
+    assert!((100..200).any(|number| !fixture.admits(keyed(ALICE, number, delete(Condition::Version(0))))));
 
     let retried = keyed(ALICE, 1_000, set("small"));
     let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) =
@@ -205,19 +208,19 @@ fn stated_wait_suffices_if_the_large_records_expire_last() {
 }
 
 #[test]
-fn one_small_record_does_not_prolong_the_wait_for_large_ones() {
+fn refusal_states_the_time_of_the_next_expiry_although_most_records_last_longer() {
     let mut fixture = Fixture::new();
-    fixture.run(set(&"v".repeat(7_500)));
-    assert!(fixture.admits(keyed_for(60_000, ALICE, 0, delete(Condition::Version(0)))));
-    for number in 1..3 {
+    fixture.run(set(&"v".repeat(6_500)));
+    for number in 1_001..1_003 {
         assert!(fixture.admits(keyed_for(3_000, ALICE, number, Command::Get(Get::full(k())))));
     }
+    fixture.fill_share(ALICE);
 
     let refusal = fixture.run_now(keyed(ALICE, 1_000, set("small")));
     let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) = refusal else {
         panic!("not refused: {refusal:?}");
     };
-    assert!((3_000..5_000).contains(&retry_after_ms), "{retry_after_ms} ms");
+    assert_eq!(retry_after_ms, 3_000 + IDEMPOTENCY_REMOVAL_MS);
 }
 
 #[test]
@@ -257,4 +260,88 @@ fn records_count_neither_as_keys_nor_as_expired_keys() {
 
     fixture.tick_for(500);
     assert_eq!((fixture.record_bytes(), fixture.0.stats().expired_total), (0, 0));
+}
+
+#[test]
+fn short_lived_records_take_half_of_the_free_memory_and_leave_the_budget_for_a_full_cache() {
+    const FREE_BYTES: u64 = 4 * BUDGET_BYTES;
+    let mut fixture = Fixture::new();
+
+    // The memory that the records take is no longer free.
+    let mut number = 10_000;
+    while fixture.0.idempotency_usage(&TERMS).fullest_percent == 0 {
+        let free_bytes = FREE_BYTES - fixture.record_bytes();
+        let terms = RecordTerms { ttl_ms: IDEMPOTENCY_SURPLUS_TTL_MS_MAX, free_bytes, ..TERMS };
+        assert!(fixture.admits(keyed_with(terms, ALICE, number, increment())));
+        number += 1;
+    }
+    assert!((FREE_BYTES / 2..FREE_BYTES / 2 + 2 * RECORD_BYTES_MAX).contains(&fixture.record_bytes()));
+
+    assert!(fixture.fill_share(ALICE) >= BUDGET_BYTES * 2 / 5);
+    let long_lived =
+        RecordTerms { ttl_ms: IDEMPOTENCY_SURPLUS_TTL_MS_MAX + 1, free_bytes: u64::MAX, ..TERMS };
+    assert!(!fixture.admits(keyed_with(long_lived, ALICE, number, increment())));
+}
+
+#[test]
+fn no_other_request_takes_the_space_for_renewals_and_releases() {
+    let mut fixture = Fixture::new();
+    fixture.run(acquire("held", "me"));
+    let release = |owner: &str| {
+        Command::ReleaseLock(ReleaseLock { key: Key::new(0, b"held").unwrap(), owner: owner.to_owned() })
+    };
+
+    for owner in [ALICE, BOB, ANONYMOUS] {
+        assert!((0..1_000).any(|number| !fixture.admits(keyed(owner, number, delete(Condition::None)))));
+    }
+    assert!(!fixture.admits(keyed(ALICE, 1_000, release("another"))));
+
+    assert!(fixture.admits(keyed(ALICE, 1_001, acquire("held", "me"))));
+    assert!(fixture.admits(keyed(ALICE, 1_002, release("me"))));
+}
+
+#[test]
+fn any_number_of_users_stays_within_one_and_a_half_budgets() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"v".repeat(7_500)));
+    fixture.run(acquire("held", "me"));
+
+    for owner in 0..200 {
+        let commands = [Command::Get(Get::full(k())), delete(Condition::Version(0)), acquire("held", "me")];
+        let mut numbers = 0..;
+        for command in commands {
+            let mut is_refused =
+                |number| matches!(fixture.run_now(keyed(owner, number, command.clone())), Reply::Rejected(_));
+            numbers.find(|&number| is_refused(number));
+        }
+    }
+    assert!(
+        (BUDGET_BYTES..=BUDGET_BYTES * 3 / 2).contains(&fixture.record_bytes()),
+        "{}",
+        fixture.record_bytes()
+    );
+}
+
+#[test]
+fn records_of_prepared_transactions_count_towards_the_share() {
+    let mut fixture = Fixture::new();
+    let result = Reply::Branched { succeeded: true, replies: vec![Reply::Length(u64::MAX); 500] };
+
+    for number in 0..20 {
+        let Command::Guarded(Guarded { request: Some(request), .. }) = keyed(ALICE, number, increment())
+        else {
+            unreachable!("the request has an idempotency key");
+        };
+        let result = Box::new(result.clone());
+        let store =
+            StoreResult { request, only_deletes: false, result, time_ms: None, positions: Vec::new() };
+        let txn = Txn::new(Vec::new(), vec![Command::StoreResult(store)]);
+        fixture.run(Command::Prepare(Prepare::lock(TxnId(number.into()), txn)));
+    }
+    for number in 0..20 {
+        fixture.run(Command::Finish(Finish { id: TxnId(number), commits: true }));
+    }
+
+    assert_eq!(fixture.0.record_count(), 20);
+    assert!(fixture.record_bytes() <= BUDGET_BYTES / 2, "{}", fixture.record_bytes());
 }

@@ -10,15 +10,28 @@ use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::{GroupId, mutant};
 
 use crate::command::{Rejection, TxnId};
-use crate::map::{CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Slots, Transactions};
+use crate::map::{CopiedKey, FoundRecord, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Transactions};
 
-/// A read-only view of the stored entries, including expired ones, for copying them to another group.
+/// A read-only view of the stored entries and idempotency records, including expired ones, for copying them
+/// to another group.
 #[derive(Debug, Clone, Copy)]
-pub struct StoredEntries<'a>(&'a Slots);
+pub struct StoredEntries<'a>(&'a Keyspace);
 
 impl<'a> StoredEntries<'a> {
-    pub(crate) fn new(slots: &'a Slots) -> Self {
-        Self(slots)
+    pub(crate) fn new(keyspace: &'a Keyspace) -> Self {
+        Self(keyspace)
+    }
+
+    /// Iterates over the keys and the records of these slots, in the order of their positions.
+    fn entries(&self, slots: &SlotSet, from: Position) -> impl Iterator<Item = (Position, FoundRecord<'a>)> {
+        let slots = || (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
+        let mut keys = self.0.slots().entries(slots(), from).peekable();
+        let mut records = self.0.records().tables().entries(slots(), from).peekable();
+
+        std::iter::from_fn(move || match (keys.peek(), records.peek()) {
+            (Some((key, _)), Some((record, _))) if record < key => records.next(),
+            _ => keys.next().or_else(|| records.next()),
+        })
     }
 
     /// Copies the next keys of these slots, about `bytes` in total but at least one. Also returns the
@@ -33,8 +46,7 @@ impl<'a> StoredEntries<'a> {
         let mut size = 0;
         let mut last = None;
         let mut buffer = BytesMut::with_capacity(bytes.min(2 * BATCH_BYTES_TARGET));
-        let slots = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
-        for (position, found) in self.0.entries(slots, from) {
+        for (position, found) in self.entries(slots, from) {
             // Keys with the same hash have the same position, so a chunk cannot end between them.
             if size >= bytes && last != Some(position) {
                 return (chunk, Some(position));
@@ -50,8 +62,7 @@ impl<'a> StoredEntries<'a> {
     /// Copies the current state of these keys.
     pub fn copy_keys(&self, keys: impl IntoIterator<Item = Key>) -> Vec<CopiedKey> {
         let copy = |key: Key| {
-            let at = KeyLocation::of(&key);
-            let found = self.0.get(at.slot, at.hash, at.key);
+            let found = self.0.find(KeyLocation::of(&key));
             let is_lock = found.is_some_and(|found| found.record.stamp.is_lock);
             let entry = found.map(|found| found.to_entry());
             CopiedKey { key, entry, is_lock }
@@ -62,7 +73,7 @@ impl<'a> StoredEntries<'a> {
     /// Returns the tombstone version of each of these slots that has one: the highest version of a removed
     /// key.
     pub fn tombstone_versions(&self, slots: &SlotSet) -> Vec<(Slot, u64)> {
-        self.0.tombstone_versions().filter(|(slot, _)| slots.contains(*slot)).collect()
+        self.0.slots().tombstone_versions().filter(|(slot, _)| slots.contains(*slot)).collect()
     }
 
     /// Returns a prefix of these slots whose entries total about `bytes`, and at least one slot.
@@ -72,7 +83,8 @@ impl<'a> StoredEntries<'a> {
             let is_first = size == 0;
 
             // Each slot adds at least 1, so that `size` is 0 only for the first, even if that is empty.
-            size += 1 + self.0.table(*slot).map_or(0, SlotTable::bytes);
+            let tables = [self.0.slots(), self.0.records().tables()].map(|tables| tables.table(*slot));
+            size += 1 + tables.into_iter().flatten().map(SlotTable::bytes).sum::<u64>();
             is_first || size <= bytes
         };
         slots.iter().take_while(fits).collect()

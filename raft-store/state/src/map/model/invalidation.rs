@@ -6,6 +6,7 @@
 use quorate_primitives::key::FILL_LEASES;
 
 use super::*;
+use crate::map::RecordPool;
 
 impl Model {
     pub(super) fn invalidate(&mut self, c: &Invalidate) -> Result<Reply, Rejection> {
@@ -63,12 +64,12 @@ impl Model {
 
     /// Models only a part of idempotency, because the generated requests have no fencing token, state no
     /// time at which they stop being valid, and never fill the memory budget for records.
-    pub(super) fn idempotent(&mut self, c: &Idempotent) -> Result<Reply, Rejection> {
-        let request = &c.request;
+    pub(super) fn idempotent(&mut self, c: &Guarded) -> Result<Reply, Rejection> {
+        let request = c.request.as_deref().expect("every generated request has an idempotency key");
         if !self.owned.contains(request.record_key.slot()) {
             return Err(Rejection::NotOwner);
         }
-        if let Some(known) = self.visible(&request.record_key) {
+        if let Some(known) = self.records.get(&request.record_key).filter(|known| !self.is_expired(known)) {
             return Ok(request.reply_from(known.value.clone()));
         }
 
@@ -82,17 +83,18 @@ impl Model {
             return Ok(result);
         }
 
-        let value = request.encode(self.time_ms, &result);
+        self.version += 1;
+        let value = request.encode(RecordPool::Budget, self.time_ms, &result);
         let entry = Entry {
             value: value.clone(),
-            len: 0,
+            len: value.len() as u64,
             content: Content::Octets,
-            version: 0,
-            expiry_time: Some(self.after(request.ttl_ms)),
+            version: self.version,
+            expiry_time: Some(self.after(request.terms.ttl_ms)),
             created_ms: self.time_ms,
             modified_ms: self.time_ms,
         };
-        self.store(&request.record_key, entry, None)?;
+        self.records.insert(request.record_key.clone(), entry);
         Ok(Reply::Stored(value))
     }
 }

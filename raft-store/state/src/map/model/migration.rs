@@ -55,6 +55,7 @@ impl Model {
         let Some(slots) = slots else { return };
         if is_committed {
             self.entries.retain(|key, _| !slots.contains(key.slot()));
+            self.records.retain(|key, _| !slots.contains(key.slot()));
         } else {
             self.epoch += 1;
             self.owned = self.owned.iter().chain(slots.iter()).collect();
@@ -91,6 +92,7 @@ impl Model {
         }
         self.incoming = None;
         self.entries.retain(|key, _| !copied.contains(key.slot()) || slots.contains(key.slot()));
+        self.records.retain(|key, _| !copied.contains(key.slot()) || slots.contains(key.slot()));
 
         // `None` records a commit. An abort would have its time.
         self.decided.insert(c.id, None);
@@ -103,6 +105,7 @@ impl Model {
     pub(super) fn drop_staged(&mut self, is_match: impl Fn(TxnId) -> bool) {
         if let Some((_, slots)) = self.incoming.take_if(|(id, _)| is_match(*id)) {
             self.entries.retain(|key, _| !slots.contains(key.slot()));
+            self.records.retain(|key, _| !slots.contains(key.slot()));
         }
     }
 

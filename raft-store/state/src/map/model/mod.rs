@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use collections::{is_collection, is_of};
 use migration::check_copied;
-use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::key::Key;
 use quorate_primitives::time::{GroupTime, UnixTime};
 use txn::ModelTxn;
 
@@ -44,6 +44,8 @@ pub(super) struct Model {
     /// The number of the latest change to the namespaces.
     namespace_epoch: u64,
     entries: BTreeMap<Key, Entry>,
+    /// The idempotency records, which no command on keys affects.
+    records: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
     pub(super) removed: BTreeMap<u16, u64>,
     /// The keys that were deleted, each with whether a deletion found an entry to remove. A prepare clears
@@ -74,6 +76,7 @@ impl Model {
             ttl_policies,
             namespace_epoch: 0,
             entries,
+            records: BTreeMap::new(),
             removed,
             prepared,
             decided,
@@ -109,7 +112,7 @@ impl Model {
         let weight = |command: &Command| match command {
             Command::Txn(txn) | Command::Prepare(Prepare { txn, .. }) => txn.commands.len().max(1),
             Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
-            Command::Idempotent(c) => 1 + c.branch.then.len().max(c.branch.otherwise.len()),
+            Command::Guarded(c) => 1.max(c.branch.then.len()).max(c.branch.otherwise.len()),
             Command::CopySlots(c) => c.keys.len().max(1),
             Command::Import(c) => c.keys.len().max(1),
             _ => 1,
@@ -135,15 +138,18 @@ impl Model {
 
     pub(super) fn stats(&self) -> MapStats {
         let keys = self.entries.len() as u64;
-        let slots: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
-        let bytes = self.entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
-            + slots.len() as u64 * SLOT_OVERHEAD_BYTES;
+        let total_bytes = |entries: &BTreeMap<Key, Entry>| {
+            let slots: BTreeSet<u16> = entries.keys().map(Key::slot).collect();
+            entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
+                + slots.len() as u64 * SLOT_OVERHEAD_BYTES
+        };
+        let bytes = total_bytes(&self.entries);
         let expired =
             self.entries.iter().filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key));
         let expired_pending = expired.count() as u64;
         MapStats {
             keys,
-            bytes,
+            bytes: bytes + total_bytes(&self.records),
             expired_pending,
             expired_pending_bytes: (bytes * expired_pending).checked_div(keys).unwrap_or(0),
             expired_total: self.expired_total,
@@ -162,6 +168,10 @@ impl Model {
     }
 
     fn remove_expired(&mut self, commands: usize) {
+        // The tests generate too few records to reach the limit on their removal.
+        let now_ms = self.time_ms;
+        self.records.retain(|_, record| record.expiry_time > Some(now_ms));
+
         let mut expired: Vec<(GroupTime, u16, u32, Key)> = (self.entries.iter())
             .filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key))
             .map(|(key, entry)| (entry.expiry_time.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
@@ -173,10 +183,7 @@ impl Model {
         let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
         for (.., key) in expired.into_iter().take(max) {
             self.remove(&key);
-
-            // Idempotency records (stored results of requests, marked by a bit of their namespace) are not
-            // counted.
-            self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
+            self.expired_total += 1;
         }
     }
 
@@ -206,7 +213,7 @@ impl Model {
                 return Err(Rejection::NotOwner);
             }
         }
-        if let Command::Idempotent(c) = command {
+        if let Command::Guarded(c) = command {
             return self.idempotent(c);
         }
         if command.keys().any(|key| !self.owned.contains(key.slot())) {
@@ -241,6 +248,7 @@ impl Model {
                     self.epoch = c.epoch;
                     self.owned = c.slots.clone();
                     self.entries.retain(|key, _| c.slots.contains(key.slot()));
+                    self.records.retain(|key, _| c.slots.contains(key.slot()));
                 }
                 Ok(Reply::Done)
             }
@@ -289,7 +297,7 @@ impl Model {
             Command::Invalidate(c) => self.invalidate(c),
             Command::ImportInvalidations(c) => self.import_invalidations(c),
             Command::PurgeInvalidations(c) => self.purge_invalidations(c),
-            Command::Idempotent(c) => self.idempotent(c),
+            Command::Guarded(c) => self.idempotent(c),
             Command::Import(c) => self.import(c),
             Command::Notify(_) => Ok(Reply::Done),
             Command::StoreResult(_) => unreachable!("the model is never given this command"),
@@ -395,7 +403,7 @@ impl Model {
         let written =
             Written { version: self.version, created, expiry_time: entry.expiry_time, value, len: entry.len };
         if self.entries.insert(key.clone(), entry).is_some() && created {
-            self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
+            self.expired_total += 1;
         }
         Ok(Reply::Written(written))
     }

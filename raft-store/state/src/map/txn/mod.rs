@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId, has_records};
 use quorate_primitives::limits::{
     SMALL_COLLECTION_BYTES_MAX, TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
     TXN_PREPARED_COLLECTION_BYTES_MAX, TXNS_DECIDED_MAX,
@@ -456,7 +456,8 @@ impl Transactions {
     /// Records a flush for locked keys. They are hidden from now on, and removed once they are unlocked.
     pub(super) fn flush_locked(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
         let is_flushed = |key: &Key| {
-            slots.contains(key.slot()) && namespace.is_none_or(|namespace| namespace == key.namespace())
+            slots.contains(key.slot())
+                && namespace.map_or(!has_records(key.namespace()), |namespace| namespace == key.namespace())
         };
         if !self.prepared().any(|txn| txn.keys.iter().any(|locked| is_flushed(&locked.key))) {
             return;
@@ -679,6 +680,16 @@ impl Transactions {
     /// Returns the locked keys, each with the entry of its write intent, if any.
     pub(super) fn locked_keys(&self) -> impl Iterator<Item = (&Key, Option<&Entry>)> {
         self.prepared().flat_map(|txn| &txn.keys).map(|locked| (&locked.key, locked.new_entry()))
+    }
+
+    /// Returns the idempotency records that prepared transactions store when they commit.
+    pub(super) fn prepared_records(&self) -> impl Iterator<Item = (&Key, &Entry)> {
+        self.prepared().filter_map(|txn| {
+            // The keys are sorted by namespace, and a transaction has at most one record.
+            let at = txn.keys.partition_point(|locked| locked.key.namespace() < IDEMPOTENCY_RECORDS);
+            let locked = txn.keys.get(at).filter(|locked| has_records(locked.key.namespace()))?;
+            Some((&locked.key, locked.new_entry()?))
+        })
     }
 
     pub(super) fn locked_slots(&self) -> impl Iterator<Item = Slot> {

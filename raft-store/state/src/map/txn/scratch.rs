@@ -56,6 +56,7 @@ impl TtlMap {
         let mut copy = Self::from_frozen(FrozenMap {
             header: self.keyspace.header().clone(),
             slots: Slots::default(),
+            records: Slots::default(),
             txns: self.txns.locks_on(keys),
             incoming: IncomingMigration::default(),
             invalidations: self.invalidations.clone(),
@@ -368,7 +369,11 @@ impl DryRun {
                 self.executed.extend(steps.map(Command::OnCollection));
             }
             Command::OnCollection(on) => self.record_call(on),
-            Command::ReadGroup(read) => read.streams.iter().for_each(|stream| self.record_call(stream)),
+            Command::ReadGroup(read) => {
+                for stream in &read.streams {
+                    self.record_call(stream);
+                }
+            }
             // An empty result is a deletion, which revokes a fill lease even if the key was absent.
             Command::Store(Store { to, .. }) | Command::BitOp(BitOp { to, .. })
                 if self.entry(to, &ValuePart::Metadata).is_none() =>
@@ -674,7 +679,7 @@ fn unix_expiry_time(command: &Command) -> Option<UnixTime> {
 fn needs_group_state(command: &Command) -> bool {
     matches!(
         command,
-        Command::AcquireLock(_) | Command::Fill(_) | Command::RenewFillLease(_) | Command::Idempotent(_)
+        Command::AcquireLock(_) | Command::Fill(_) | Command::RenewFillLease(_) | Command::Guarded(_)
     )
 }
 

@@ -95,8 +95,7 @@ impl KeyEvents {
     pub(crate) fn emit<'k>(&mut self, key: impl Into<KeyRef<'k>>, class: EventClass, name: &'static str) {
         let Some(events) = &mut self.0 else { return };
 
-        // An idempotency record is stored and expires like a key, but clients do not see it, so it has no
-        // events.
+        // Clients do not see the meta group's internal keys, so those have no events.
         let key: KeyRef<'_> = key.into();
         if key.namespace & IDEMPOTENCY_RECORDS == 0 {
             events.push(KeyEvent { key: key.to_key(), class, name: name.into() });

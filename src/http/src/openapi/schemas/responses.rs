@@ -86,7 +86,7 @@ fn success() -> Value {
                 "description": consistency,
             },
             "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
-            "stored": { "type": "boolean", "description": "For a write of a batch with an idempotency key: whether every repetition gets this result" },
+            "stored": { "type": "boolean", "description": "In a batch with an idempotency key, for a write or for a read whose key is written later: whether every repetition gets this result" },
             "size": count("In a preview: the bytes of a string, or the elements of a collection"),
             "preview_b64": super::base64("In a preview: the first bytes of a string"),
     });

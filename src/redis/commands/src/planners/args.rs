@@ -213,7 +213,8 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::IdempotencyKeyReused
         | Rejection::StaleFence { .. }
         | Rejection::IdempotencyBudgetFull { .. }
-        | Rejection::RequestExpired
+        | Rejection::RequestExpired { .. }
+        | Rejection::Skipped
         | Rejection::EarlierWriteNotStored
         | Rejection::ResultNotStored
         | Rejection::OverBudget

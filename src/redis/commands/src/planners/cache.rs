@@ -8,17 +8,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::idempotency::{IdempotencyKey, Unwrapped, idempotency_error};
+use quorate_api::idempotency::{IdempotencyKey, RecordScope, idempotency_error};
 use quorate_primitives::Few;
+use quorate_primitives::codec::put_bytes;
 use quorate_primitives::limits::{IDEMPOTENCY_KEY_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{
-    Command, Condition, Content, Expiry, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
+    Command, Condition, Content, Expiry, Fill, Guarded, Rejection, RenewFillLease, Reply, Set, Tags,
 };
 use quorate_state::map::Entry;
 
 use super::args::{
     PlanResult, at_least, exactly, fallback_reply, integer_in, is_collection, is_keyword, key, read_value,
-    rejected, syntax_error, unexpected_reply, value, write_one,
+    rejected, syntax_error, value, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, Property, READ_FAST, Spec, WRITE_FAST};
 use crate::limits::WAIT_MS_MAX;
@@ -214,27 +215,27 @@ fn once(context: &Context, args: &[Bytes]) -> PlanResult {
         return Err(unsupported());
     };
     let [command] = commands.into_inner().map_err(|_| unsupported())?;
-    let arguments = Some([&[Bytes::from_static(nested.spec.name.as_bytes())], arguments].concat());
-    let request =
-        IdempotencyKey { caller: context.caller, name: name.to_vec(), arguments, ..Default::default() };
-    let (once, shape) = request.wrap(command, None, None)?;
 
-    let builder = WriteReplyBuilder::new(move |context, mut applied| {
-        let Some(Applied { reply, time_ms }) = applied.pop() else { return unexpected_reply() };
-        let Unwrapped { reply, stored_at } = match shape.unwrap(reply) {
-            Ok(unwrapped) => unwrapped,
-            Err(error) => return error.into(),
-        };
+    // The arguments identify the request, because another copy may be planned with a new seed or timestamp.
+    let mut sent = Vec::new();
+    put_bytes(&mut sent, nested.spec.name.as_bytes());
+    for argument in arguments {
+        put_bytes(&mut sent, argument);
+    }
 
-        if let Reply::Rejected(rejection) = &reply
+    let key = IdempotencyKey { caller: context.caller, name: name.to_vec(), valid_until: None };
+    let first_key = command.key().ok_or_else(unsupported)?;
+    let scope = RecordScope { namespace: &context.namespace.to_string(), first_key, position: None };
+    let request = key.request(scope, &sent);
+    let guarded = Guarded::new(command, None, Some(request));
+
+    let builder = WriteReplyBuilder::new(move |context, applied| {
+        if let Some(Applied { reply: Reply::Rejected(rejection), .. }) = applied.first()
             && let Some(error) = idempotency_error(rejection)
         {
             return error.into();
         }
-
-        // A stored reply is converted with the time of the original execution, not that of the retry.
-        let time_ms = stored_at.map_or(time_ms, |(_, time_ms)| time_ms);
-        builder.build(context, Few::from([Applied { reply, time_ms }]))
+        builder.build(context, applied)
     });
-    Ok(Plan::Write { commands: Few::from([Command::Idempotent(once)]), builder })
+    Ok(Plan::Write { commands: Few::from([Command::Guarded(guarded)]), builder })
 }

@@ -275,8 +275,13 @@ pub(crate) fn denied_reply(denied: &Denied) -> Value {
         Denied::Missing => NO_AUTH.to_owned(),
         Denied::Invalid | Denied::Expired => WRONG_PASS.to_owned(),
         Denied::Limited { retry_after_ms } => format!("ERR {denied} (in {retry_after_ms} ms)"),
-        Denied::Throttled { retry_after_ms } => format!("THROTTLED {denied} (in {retry_after_ms} ms)"),
+        Denied::Throttled { retry_after_ms } => format!("THROTTLED {}", throttled_detail(*retry_after_ms)),
         Denied::Unconfirmed => format!("{}: {denied}", errors::LOADING),
         Denied::Forbidden(reason) => format!("NOPERM {reason}"),
     })
+}
+
+/// Returns the text after the code of the error for a user who is over its rate limit.
+pub(crate) fn throttled_detail(retry_after_ms: u64) -> String {
+    format!("{} (in {retry_after_ms} ms)", Denied::Throttled { retry_after_ms })
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_auth::{Caller, Denied};
+use quorate_auth::{Caller, Denied, GuardedProtocol};
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, ReadReplyBuilder};
@@ -38,7 +38,7 @@ use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_config::Consistency;
-use quorate_node::{Acknowledge, Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
+use quorate_node::{Acknowledge, Completed, LoadedKey, Order, Read, ReadOk, Stop, Write, WriteOk};
 use quorate_primitives::Few;
 use quorate_primitives::blocking;
 use quorate_primitives::key::Key;
@@ -90,8 +90,21 @@ pub(crate) async fn execute_run(
     let first = session.commands + 1;
     let client = session.client.id;
     let context = session.context(node.namespaces().databases());
-    let caller = acl::caller(node.authenticator(), session, context.wall_ms);
+    let mut caller = acl::caller(node.authenticator(), session, context.wall_ms);
     let is_authenticated = caller.is_ok();
+
+    // Above its user's rate limit, `CACHE.ONCE` is not executed, but it still gets a stored result.
+    let mut frames = frames;
+    let mut throttled_for_ms = None;
+    if let Err(Denied::Throttled { retry_after_ms }) = caller
+        && session.queue.is_none()
+        && name_of(&frames[at]) == "cache.once"
+    {
+        caller = acl::current(node.authenticator(), session, context.wall_ms);
+        throttled_for_ms = Some(retry_after_ms);
+        frames = &frames[..=at];
+    }
+
     // A client that protected mode refuses receives one error with the reason, and is then
     // disconnected.
     session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
@@ -101,7 +114,7 @@ pub(crate) async fn execute_run(
 
     let start = RunStart::new(session, &frames[at]);
     let replies_at = out.len();
-    let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
+    frames = &frames[..frames.len().min(at + session.run_commands_max)];
     let mut caching = None;
     if let Some(tracking) = &mut session.tracking {
         caching = tracking.caching;
@@ -111,8 +124,17 @@ pub(crate) async fn execute_run(
 
     let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
     let deadline = Instant::now() + node.request_timeout();
-    let mut executor =
-        Executor { shared, node, context, caller, session, started_ns, deadline, uncached: None };
+    let mut executor = Executor {
+        shared,
+        node,
+        context,
+        caller,
+        throttled_for_ms,
+        session,
+        started_ns,
+        deadline,
+        uncached: None,
+    };
     let next = match span {
         Some(span) => Box::pin(executor.advance(frames, at, out).instrument(span)).await,
         None => executor.advance(frames, at, out).await,
@@ -195,6 +217,8 @@ struct Executor<'a> {
     context: Context,
     /// The connection's identity for the duration of this run.
     caller: Result<Caller, Denied>,
+    /// Set if the run is a `CACHE.ONCE` whose user is over its rate limit: the time until it is not.
+    throttled_for_ms: Option<u64>,
     session: &'a mut Session,
     /// When the run began, in ns since the machine booted.
     started_ns: u64,
@@ -466,7 +490,12 @@ impl Executor<'_> {
         // halfway.
         let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
 
-        let written = self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await;
+        let written = match (self.throttled_for_ms, &run.writes[..]) {
+            (Some(retry_after_ms), [once]) => {
+                Box::pin(self.replay_throttled(once.clone(), retry_after_ms)).await
+            }
+            _ => self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await,
+        };
         for ok in written.results.iter().flatten() {
             // A write that was acknowledged before its commit has the reply `Done`.
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
@@ -492,6 +521,16 @@ impl Executor<'_> {
             );
         }
         written
+    }
+
+    /// Returns the stored result of a `CACHE.ONCE`, or else the refusal of its user's rate limit.
+    async fn replay_throttled(&self, once: Command, retry_after_ms: u64) -> Completed<WriteOk> {
+        let denied = Denied::Throttled { retry_after_ms };
+        self.node.authenticator().count(GuardedProtocol::Resp, Some(&denied));
+
+        let refusal = Error { detail: acl::throttled_detail(retry_after_ms), ..denied.into() };
+        let write = Write { refusal: Some(Box::new(refusal)), ..once.into() };
+        Completed { results: vec![self.node.write(write, self.deadline).await], stop: None }
     }
 }
 

@@ -303,14 +303,6 @@ impl Executor<'_> {
             mode = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
-        // For `CACHE.ONCE`, fill in the memory budget and the group of the idempotency record (the stored
-        // result that a retry gets). They depend on the cluster's state, which a planner does not know.
-        if let Ok(Plan::Write { commands, .. }) = &mut planned
-            && let [Command::Idempotent(once)] = &mut commands[..]
-        {
-            node.set_record_terms(&mut once.request)?;
-        }
-
         // Each attempt of a blocked command is planned anew, but its wait must not start again.
         if let Ok(Plan::Wait(plan)) = &mut planned
             && let Some(blocked) = self.session.blocked.take()
