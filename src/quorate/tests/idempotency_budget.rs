@@ -87,7 +87,15 @@ async fn budget_follows_the_memory_limit_and_cannot_be_set_above_it() {
     .await;
     let (server, client) = (&cluster.servers[0], cluster.client(0));
     let set = |name, value| run(server, &["config", "set", name, value]);
-    assert_eq!(metric(client, BUDGET).await as u64, 2 << 20, "two groups divide a sixteenth");
+
+    // Without `--idempotency-memory`, the two groups divide a sixteenth of the memory limit, and half of the
+    // free memory. The cache is empty, so nearly all of its memory is free.
+    let assert_follows = async |memory_mib: u64| {
+        let (budget, group_bytes) = (metric(client, BUDGET).await as u64, (memory_mib << 20) / 2);
+        let expected = group_bytes * 7 / 16..=group_bytes * 9 / 16;
+        assert!(expected.contains(&budget), "{budget} is not in {expected:?}");
+    };
+    assert_follows(64).await;
 
     for (value, reason) in [
         ("0", "must be from 16KiB"),
@@ -98,17 +106,17 @@ async fn budget_follows_the_memory_limit_and_cannot_be_set_above_it() {
         assert!(refusal.contains(reason), "{refusal}");
     }
 
-    // Each of the two groups gets half of the budget. The budget is capped at the memory limit, and `auto`
-    // is a sixteenth of that limit.
-    for (name, value, group_mib) in [
-        ("memory-max", "128MiB", 4),
-        ("idempotency-memory", "100MiB", 50),
-        ("memory-max", "32MiB", 16),
-        ("idempotency-memory", "auto", 1),
-    ] {
+    set("memory-max", "128MiB");
+    assert_follows(128).await;
+
+    // Each of the two groups gets half of an explicit budget, which is capped at the memory limit.
+    for (name, value, group_mib) in [("idempotency-memory", "100MiB", 50), ("memory-max", "32MiB", 16)] {
         let changed = set(name, value);
         assert_eq!(metric(client, BUDGET).await as u64, group_mib << 20, "{changed}");
     }
+
+    set("idempotency-memory", "auto");
+    assert_follows(32).await;
     cluster.stop().await;
 }
 

@@ -98,11 +98,13 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
         assert!(pipeline(&mut other, &loads[8..]).await[0].starts_with('"'));
 
         // Each idempotency record keeps the reply of its `GETSET`, which has 1 MB from the second call on.
-        let mut replies = Vec::new();
+        // The twelfth reply does not fit the user's share, so a copy of that command gets an error.
+        let swap = |number| format!("CACHE.ONCE r{number} GETSET {{t}}big {padding}");
         for number in 0..12 {
-            replies.push(greedy.call(&format!("CACHE.ONCE r{number} GETSET {{t}}big {padding}")).await);
+            greedy.call(&swap(number)).await;
         }
-        assert!(replies[11].starts_with("-BUSY"), "{:.100}", replies[11]);
+        let copy = greedy.call(&swap(11)).await;
+        assert!(copy.starts_with('-'), "{copy:.100}");
         assert_eq!(other.call("CACHE.ONCE r INCR {t}n").await, ":1");
 
         // Each of these runs for the time limit of 3 s. Queued behind them, a script would miss its deadline.

@@ -20,8 +20,17 @@ pub(crate) struct AuthCluster {
 impl AuthCluster {
     /// Starts a single-node cluster.
     pub(crate) async fn single() -> Self {
+        Self::single_with(|_| {}).await
+    }
+
+    /// Starts a single-node cluster with a custom configuration.
+    pub(crate) async fn single_with(configure: impl FnOnce(&mut Config)) -> Self {
         let root = root_file();
-        let cluster = Cluster::single_with(|config| enable_auth(config, &root)).await;
+        let cluster = Cluster::single_with(|config| {
+            enable_auth(config, &root);
+            configure(config);
+        })
+        .await;
         Self { cluster, _root: root }
     }
 

@@ -2,38 +2,34 @@
 //! stored result that is returned when the request is repeated.
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Keyed, assert_missing, content, each, entry};
-use crate::support::{Namespace, eventually};
-
-fn batch(name: &str, operations: &Value) -> Keyed {
-    Keyed::new(name, "POST", "/v1/batch", json!({ "operations": operations }))
-}
+use crate::support::{Cluster, Namespace};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repetition_replays_the_writes_and_executes_the_reads_again() {
+async fn repetition_replays_the_writes_and_executes_the_reads_after_them_again() {
     let Namespace { name: ns, client, .. } = &Namespace::new().await;
-    let request = batch(
+    let request = Keyed::batch(
         "a",
         &json!([
             {"op": "incr", "ns": ns, "key": "a", "init": 0},
             {"op": "incr", "ns": ns, "key": "a"},
-            {"op": "get", "ns": ns, "key": "a"},
             {"op": "set", "ns": ns, "key": "a", "value": 0, "if_absent": true},
+            {"op": "get", "ns": ns, "key": "a"},
             {"op": "incr", "ns": ns, "key": "b", "init": 0},
         ]),
     );
 
     let first = request.stored(client).await.json(200);
-    assert_eq!(each(&first, "status"), json!([200, 200, 200, 412, 200]));
-    assert_eq!(each(&first, "value"), json!([1, 2, 2, null, 1]));
-    assert_eq!(each(&first, "stored"), json!([true, true, null, true, true]));
+    assert_eq!(each(&first, "status"), json!([200, 200, 412, 200, 200]));
+    assert_eq!(each(&first, "value"), json!([1, 2, null, 2, 1]));
+    assert_eq!(each(&first, "stored"), json!([true, true, true, null, true]));
 
     client.delete("/v1/kv/$ns/a").await.json(200);
     let second = request.stored(client).await.json(200);
-    assert_eq!(second["results"][2]["status"], 404);
-    for write in [0, 1, 3, 4] {
+    assert_eq!(second["results"][3]["status"], 404);
+    for write in [0, 1, 2, 4] {
         assert_eq!(second["results"][write], first["results"][write]);
     }
     assert_missing(client, "a").await;
@@ -49,7 +45,7 @@ async fn concurrent_copies_write_each_key_once_and_in_order() {
         operations
             .extend(["1", "2"].map(|text| json!({"op": "append", "ns": ns, "key": key, "value": text})));
     }
-    let request = batch("a", &operations.into());
+    let request = Keyed::batch("a", &operations.into());
 
     let copies = join_all((0..6).map(|_| request.stored(client))).await;
     assert!(copies.iter().all(|copy| content(copy) == content(&copies[0])), "{copies:?}");
@@ -59,36 +55,94 @@ async fn concurrent_copies_write_each_key_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn write_waits_until_the_earlier_write_to_its_key_has_a_record() {
+async fn no_copy_of_a_read_sees_a_later_write_of_its_batch() {
+    let Namespace { name: ns, client, .. } = &Namespace::new().await;
+    let writes = [
+        json!({"op": "delete"}),
+        json!({"op": "set", "value": 8}),
+        json!({"op": "incr"}),
+        json!({"op": "touch", "ttl_ms": 600_000}),
+    ];
+
+    for (number, mut write) in writes.into_iter().enumerate() {
+        for (variant, query) in
+            ["", "?consistency=local", "?values=false", "?preview=true"].iter().enumerate()
+        {
+            let key = format!("k{number}-{variant}");
+            let version =
+                client.put(&format!("/v1/kv/$ns/{key}"), r#"{"value":7}"#).await.json(201)["version"].take();
+            (write["ns"], write["key"]) = (json!(ns), json!(key));
+            let body = json!({"operations": [{"op": "get", "ns": ns, "key": key}, write]});
+            let request = Keyed::new(&key, "POST", &format!("/v1/batch{query}"), body);
+
+            let first = request.stored(client).await;
+            assert_eq!(first.json(200)["results"][0]["version"], version, "{request:?}");
+            request.assert_replays(client, &first).await;
+            assert_eq!(each(&first.json(200), "stored"), json!([true, true]), "{request:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_copies_get_the_same_miss_and_the_same_reads_between_writes() {
     let Namespace { name: ns, client, .. } = &Namespace::new().await;
 
-    // The hash tag in `{k}other` puts that key into the slot of `k`.
-    client.put("/v1/kv/$ns/%7Bk%7Dother", r#"{"value":1}"#).await.json(201);
-    super::limits::fill_quota(client).await;
-    let request = batch(
+    // `aw==` is the key `k` in base64, and the write to `other` separates a read from the next write to `k`.
+    let request = Keyed::batch(
         "a",
         &json!([
+            {"op": "get", "ns": ns, "key": "k"},
             {"op": "set", "ns": ns, "key": "k", "value": 1},
+            {"op": "get", "ns": ns, "key_b64": "aw=="},
+            {"op": "set", "ns": ns, "key": "other", "value": 0},
+            {"op": "incr", "ns": ns, "key": "k"},
+            {"op": "get", "ns": ns, "key": "k"},
+            {"op": "get", "ns": ns, "key": "k"},
             {"op": "delete", "ns": ns, "key": "k"},
-            {"op": "delete", "ns": ns, "key": "{k}other"},
         ]),
     );
 
-    // The quota would admit the delete of `k`. But if the delete ran now, a retry of the batch would apply
-    // the refused set after it, in the wrong order.
-    let first = request.unstored(client).await.json(200);
-    assert_eq!(each(&first, "status"), json!([507, 504, 200]));
-    assert_eq!(each(&first, "outcome"), json!(["not_applied", "not_applied", null]));
-    assert_eq!(each(&first, "stored"), json!([false, false, true]));
-
-    client.put("/v1/namespaces/$ns", "{}").await.json(200);
-    let is_admitted =
-        async || (client.put("/v1/kv/$ns/%7Bk%7Dother", r#"{"value":2}"#).await.status == 201).then_some(());
-    eventually("the quota is lifted", is_admitted).await;
-
-    let second = request.stored(client).await.json(200);
-    assert_eq!(each(&second, "status"), json!([201, 200, 200]));
-    assert_eq!(second["results"][2], first["results"][2]);
+    let mut copies = join_all((0..6).map(|_| request.stored(client))).await;
+    copies.push(request.stored(client).await);
+    for copy in copies.iter().map(|copy| copy.json(200)) {
+        let reads = [0, 2, 5, 6].map(|position| &copy["results"][position]);
+        assert_eq!(json!(reads.map(|read| &read["value"])), json!([null, 1, 2, 2]), "{copy}");
+        assert_eq!(reads[0]["status"], 404);
+        assert!(reads.iter().all(|read| read["stored"] == true), "{copy}");
+    }
     assert_missing(client, "k").await;
-    assert_eq!(entry(client, "%7Bk%7Dother").await["value"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_is_too_large_to_store_is_not_executed_again_after_the_write() {
+    let cluster =
+        Cluster::single_with(|config| (config.groups, config.idempotency_memory) = (1, Some(32 << 10))).await;
+    let client = cluster.client(0);
+    let value = "x".repeat(64 << 10);
+    client.put("/v1/kv/default/k", &json!({ "value": value }).to_string()).await.json(201);
+    let request = Keyed::batch("a", &json!([{"op": "get", "key": "k"}, {"op": "delete", "key": "k"}]));
+
+    let first = request.send(client).await.json(200);
+    assert!(first["results"][0]["value"] == value);
+
+    // The copy must not report a miss, because the key existed before the batch deleted it.
+    let second = request.send(client).await.json(200);
+    assert_eq!(each(&second, "status"), json!([413, 200]));
+    assert_eq!(second["results"][1], first["results"][1]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_without_an_idempotency_key_stores_no_read() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    client.put("/v1/kv/default/k", r#"{"value":7}"#).await.json(201);
+    let body = json!({"operations": [{"op": "get", "key": "k"}, {"op": "delete", "key": "k"}]}).to_string();
+
+    for statuses in [[200, 200], [404, 200]] {
+        let response = client.post("/v1/batch", &body).await.json(200);
+        assert_eq!(each(&response, "status"), json!(statuses));
+        assert_eq!(each(&response, "stored"), json!([null, null]));
+    }
+    cluster.stop().await;
 }

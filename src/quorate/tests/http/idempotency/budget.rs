@@ -2,15 +2,15 @@
 
 use serde_json::json;
 
-use super::{CLUSTER_TIME, Keyed, cluster_time_ms, entry, is_stored};
-use crate::support::{AuthCluster, Client, Cluster, HttpResponse, eventually};
+use super::{CLUSTER_TIME, Keyed, cluster_time_ms, entry, gauges, is_stored};
+use crate::support::{AuthCluster, Client, Cluster, HttpResponse, data_groups, eventually};
 
 async fn cluster_with_budget(groups: u32, bytes: u64) -> Cluster {
     Cluster::single_with(|config| (config.groups, config.idempotency_memory) = (groups, Some(bytes))).await
 }
 
 /// Fills a small budget with records that are kept for `kept_ms`. Returns the response to the next request.
-async fn fill_budget(client: &Client, kept_ms: u64) -> HttpResponse {
+pub(super) async fn fill_budget(client: &Client, kept_ms: u64) -> HttpResponse {
     let increments = vec![json!({"op": "incr", "key": "n", "init": 0}); 300];
     let batch = Keyed::new("fill", "POST", "/v1/batch", json!({ "operations": increments }));
     batch.valid_until(cluster_time_ms(client).await + kept_ms).unstored(client).await.json(200);
@@ -62,6 +62,102 @@ async fn full_budget_accepts_a_request_after_the_time_in_retry_after() {
     eventually("the time has passed", async || (cluster_time_ms(client).await >= due_ms).then_some(())).await;
     Keyed::increment("next", "n").stored(client).await.json(200);
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_after_is_the_time_at_which_the_next_records_expire() {
+    let cluster = cluster_with_budget(1, 16 << 10).await;
+    let client = cluster.client(0);
+    let until_ms = cluster_time_ms(client).await + 100_000;
+    let increments = json!(vec![json!({"op": "incr", "key": "n", "init": 0}); 10]);
+    Keyed::batch("early", &increments).valid_until(until_ms).stored(client).await.json(200);
+
+    // All other records are kept for ten minutes.
+    let refused = fill_budget(client, 600_000).await;
+    let wait_ms = refused.not_applied(429, "queue-full")["retry_after_ms"].as_u64().unwrap();
+    let due_ms = refused.header(CLUSTER_TIME).parse::<u64>().unwrap() + wait_ms;
+    assert!((until_ms - 1_000..until_ms + 10_000).contains(&due_ms), "until {until_ms}: {refused:?}");
+    cluster.stop().await;
+}
+
+/// Starts a node with a budget of 256 KiB for each group, whose key `a` has a value of almost a quarter of
+/// that. Returns the node and twenty tokens with these rules.
+async fn cluster_with_large_value(rules: &str) -> (AuthCluster, Vec<String>) {
+    let budget_bytes = u64::from(data_groups()) * (256 << 10);
+    let secured = AuthCluster::single_with(|config| config.idempotency_memory = Some(budget_bytes)).await;
+    secured.as_root("PUT", "/v1/raw/default/a", &"x".repeat(60 << 10)).await.json(201);
+
+    let mut tokens = Vec::new();
+    for number in 0..20 {
+        tokens.push(secured.token(&format!("user-{number}"), &[rules]).await.1);
+    }
+    (secured, tokens)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_without_a_write_stores_nothing() {
+    let (secured, tokens) = cluster_with_large_value("~* +@read").await;
+    let client = secured.cluster.client(0);
+    let [a, b] = ["a", "b"].map(|key| json!({"op": "get", "key": key}));
+    let bodies = [
+        json!({"then": [a]}),
+        json!({"then": [a, b]}),
+        json!({"compare": [{"key": "a", "present": false}], "then": [b], "else": [a]}),
+    ];
+
+    for token in &tokens {
+        for (number, body) in bodies.iter().enumerate() {
+            let response =
+                Keyed::new(&number.to_string(), "POST", "/v1/txn", body).token(token).send(client).await;
+            assert_eq!((response.status, is_stored(&response)), (200, false), "{body}");
+        }
+    }
+
+    let bytes = gauges(&secured.as_root("GET", "/metrics", "").await, "quorate_idempotency_bytes");
+    assert_eq!(bytes.iter().sum::<u64>(), 0);
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_results_of_many_users_stay_within_the_budget_and_shut_nobody_out() {
+    let (secured, tokens) = cluster_with_large_value("~* +@all -@admin").await;
+    let client = secured.cluster.client(0);
+
+    // The first counter is in the group of the value, and the second in another one.
+    let mut executions = [0, 0];
+    for (user, token) in tokens.iter().enumerate() {
+        for attempt in 0..2 {
+            let counter = (user + attempt) % 2;
+            let key = ["{a}n", "b"][counter];
+            let body = json!({"then": [{"op": "get", "key": "a"}, {"op": "incr", "key": key, "init": 0}]});
+            let request = Keyed::new(&attempt.to_string(), "POST", "/v1/txn", body).token(token);
+
+            // A user's own records may fill its share, but the records of other users must not.
+            let first = request.send(client).await;
+            if attempt > 0 && first.status == 429 {
+                continue;
+            }
+            executions[counter] += 1;
+            assert_eq!(first.json(200)["results"][1]["value"], executions[counter]);
+
+            if is_stored(&first) {
+                request.assert_replays(client, &first).await;
+            } else {
+                assert_eq!(request.send(client).await.problem(413, "too-large")["outcome"], "unknown");
+            }
+        }
+    }
+
+    let metrics = secured.as_root("GET", "/metrics", "").await;
+    let budgets = gauges(&metrics, "quorate_idempotency_budget_bytes");
+    for (bytes, budget) in gauges(&metrics, "quorate_idempotency_bytes").into_iter().zip(budgets) {
+        assert!(2 * bytes <= 3 * budget, "the records take {bytes} bytes of a budget of {budget}");
+    }
+
+    let (_, newcomer) = secured.token("newcomer", &["~* +@all -@admin"]).await;
+    let increment = Keyed::increment("a", "%7Ba%7Dn").token(&newcomer);
+    assert_eq!(increment.stored(client).await.json(200)["value"], executions[0] + 1);
+    secured.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

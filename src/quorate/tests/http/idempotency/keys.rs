@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use super::{Keyed, assert_missing, content, entry};
-use crate::support::{AuthCluster, Cluster, Namespace, Redis};
+use crate::support::{AuthCluster, Cluster, Namespace};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_copies_at_all_nodes_get_one_result() {
@@ -87,24 +87,44 @@ async fn idempotency_key_is_scoped_by_user_namespace_and_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_outlive_flushdb_and_invalidations_but_not_flushall() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+async fn copy_of_a_put_that_keeps_tags_is_replayed_whatever_the_tags_are_now() {
+    let client = &Namespace::new().await.client;
+    let created = client.put("/v1/kv/$ns/k", r#"{"value":"old","tags":["red"]}"#).await;
+    let put = |query| {
+        Keyed::new("a", "PUT", &format!("/v1/raw/$ns/k{query}"), "new")
+            .header("If-Match", created.header("etag"))
+    };
+    let request = put("?keep_tags=true");
 
-    for command in ["CACHE.INVALIDATE PREFIX n", "FLUSHDB"] {
-        let increment = Keyed::increment(command, "n");
-        let first = increment.stored(client).await;
+    let first = request.stored(client).await;
+    first.json(200);
+    request.assert_replays(client, &first).await;
 
-        assert_eq!(redis.call(command).await, "+OK");
-        increment.assert_replays(client, &first).await;
-        assert_missing(client, "n").await;
+    client.put("/v1/kv/$ns/k", r#"{"value":"newer","tags":["blue"]}"#).await.json(200);
+    request.assert_replays(client, &first).await;
+    client.delete("/v1/kv/$ns/k").await.json(200);
+    request.assert_replays(client, &first).await;
+
+    // The parameter is part of what the client has sent, so a request without it is a different one.
+    put("").unstored(client).await.not_applied(422, "invalid-value");
+    assert_missing(client, "k").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_is_replayed_after_the_ttl_policy_of_its_namespace_has_changed() {
+    let client = &Namespace::new().await.client;
+    let mut applied = Vec::new();
+    for request in [
+        Keyed::new("default", "PUT", "/v1/kv/$ns/k", r#"{"value":1}"#),
+        Keyed::new("ttl", "PUT", "/v1/raw/$ns/k?ttl=1h", "1"),
+        Keyed::new("touch", "PATCH", "/v1/kv/$ns/k", r#"{"op":"touch","ttl_ms":3600000}"#),
+    ] {
+        applied.push((request.stored(client).await, request));
     }
 
-    assert_eq!(redis.call("FLUSHALL").await, "+OK");
-
-    // This repeats the last request of the loop. Its record is gone, so it is executed again.
-    Keyed::increment("FLUSHDB", "n").stored(client).await.json(200);
-    assert_eq!(entry(client, "n").await["value"], 1);
-    cluster.stop().await;
+    let policy = r#"{"default_ttl_ms":60000,"ttl_max_ms":120000,"ttl_jitter_percent":50}"#;
+    client.patch("/v1/namespaces/$ns", policy).await.json(200);
+    for (first, request) in &applied {
+        request.assert_replays(client, first).await;
+    }
 }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{INCREMENT, Keyed, is_stored};
-use crate::support::{AuthCluster, Client, Cluster, HttpResponse, Namespace, eventually};
+use super::{INCREMENT, Keyed, SHORT_VALIDITY_MS, cluster_time_ms, each, failures, gauges, is_stored};
+use crate::support::{AuthCluster, Client, Cluster, HttpResponse, Namespace, Redis, eventually};
 
 /// One hash tag for each of three groups, as it is written in a path.
 const TAGS: [&str; 3] = ["%7Ba%7D", "%7Bb%7D", "%7Bc%7D"];
@@ -36,7 +36,7 @@ async fn assert_all_replay(client: &Client, applied: &[(Keyed, HttpResponse)]) {
 }
 
 /// Waits until the node has counted the memory, and every group refuses a write.
-async fn await_full(client: &Client) {
+pub(super) async fn await_full(client: &Client) {
     for tag in TAGS {
         let path = format!("/v1/kv/$ns/{tag}probe");
         let is_refused = async || (client.patch(&path, INCREMENT).await.status == 507).then_some(());
@@ -74,12 +74,6 @@ async fn records_are_replayed_above_the_rate_limit_of_a_token() {
     let body = json!({"name": "app", "allow": ["~* +@all -@admin"], "operations_per_second": 5});
     let (_, token) = secured.create_token(&body).await;
     let applied = apply_writes(client, "default", Some(&token)).await;
-    let mut redis = secured.redis(&token).await;
-    let once = eventually("the rate limit admits a command", async || {
-        let mut redis = secured.redis(&token).await;
-        Some(redis.call("CACHE.ONCE a INCR once").await).filter(|reply| !reply.starts_with("-THROTTLED"))
-    });
-    assert_eq!(once.await, ":1");
 
     // These are far more requests than the limit admits.
     let mut refusals = 0;
@@ -95,14 +89,84 @@ async fn records_are_replayed_above_the_rate_limit_of_a_token() {
         }
     }
     assert!(refusals > 0);
-
-    // The Redis port applies the limit before it parses a command, as the book says.
-    let mut replies = Vec::new();
-    for _ in 0..20 {
-        replies.push(redis.call("CACHE.ONCE a INCR once").await);
-    }
-    assert!(replies.iter().any(|reply| reply.starts_with("-THROTTLED")), "{replies:?}");
     secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_once_is_replayed_above_the_rate_limit_of_a_token() {
+    let secured = AuthCluster::single().await;
+    let body = json!({"name": "app", "allow": ["~* +@all -@admin"], "operations_per_second": 5});
+    let (_, token) = secured.create_token(&body).await;
+    let mut redis = secured.redis(&token).await;
+    let applied = [("CACHE.ONCE a INCR once", ":1"), ("CACHE.ONCE b MSET a 1 b 1 c 1", "+OK")];
+    for (command, reply) in applied {
+        assert_eq!(redis.call(command).await, reply);
+    }
+
+    // These are far more commands than the limit admits. Only the new ones may be refused.
+    let mut executions = 0;
+    for number in 0..40 {
+        for (command, reply) in applied {
+            assert_eq!(redis.call(command).await, reply);
+        }
+
+        let reply = redis.call(&format!("CACHE.ONCE new-{number} INCR once")).await;
+        if !reply.starts_with("-THROTTLED") {
+            executions += 1;
+            assert_eq!(reply, format!(":{}", 1 + executions));
+        }
+    }
+
+    assert!(executions < 40);
+    let counter = secured.redis(AuthCluster::root()).await.call("INCRBY once 0").await;
+    assert_eq!(counter, format!(":{}", 1 + executions));
+    secured.stop().await;
+}
+
+/// Returns a batch with 100 sets, followed by a read and a write of the first key.
+fn batch_above_the_rate_limit(ns: &str) -> Keyed {
+    let set = |number| json!({"op": "set", "ns": ns, "key": format!("k{number}"), "value": number});
+    let mut operations: Vec<Value> = (0..100).map(set).collect();
+    operations.extend([json!({"op": "get", "ns": ns, "key": "k0"}), set(0)]);
+    Keyed::batch("a", &operations.into())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_that_is_larger_than_the_rate_limit_finishes_in_its_first_attempt() {
+    for operations_per_second in [50, 1] {
+        let Namespace { name, client, .. } = &Namespace::new().await;
+        let limit = json!({ "operations_per_second": operations_per_second });
+        client.patch("/v1/namespaces/$ns", &limit.to_string()).await.json(200);
+        let request = batch_above_the_rate_limit(name);
+
+        let first = request.send(client).await;
+        assert_eq!(failures(&first), 0, "{}", each(&first.json(200), "status"));
+        request.assert_replays(client, &first).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_of_a_batch_above_the_rate_limit_write_nothing_to_the_log() {
+    let cluster = Cluster::single_with(|config| config.groups = 1).await;
+    let client = cluster.client(0);
+    let request = batch_above_the_rate_limit("default");
+    let first = request.stored(client).await;
+
+    // The first copy is within the new limit, and uses it up for 100 s.
+    client.patch("/v1/namespaces/default", r#"{"operations_per_second":1}"#).await.json(200);
+    request.assert_replays(client, &first).await;
+
+    // The group may log a few entries of its own meanwhile, but not one for each copy.
+    let entries = async || gauges(&client.get("/metrics").await, "quorate_group_applied_index")[0];
+    let before = entries().await;
+    for _ in 0..20 {
+        request.assert_replays(client, &first).await;
+    }
+    let logged = entries().await - before;
+    assert!(logged < 5, "20 copies have logged {logged} entries");
+
+    Keyed::increment("new", "n").unstored(client).await.not_applied(429, "rate-limited");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,5 +217,38 @@ async fn full_node_replays_records_and_accepts_deletes() {
     let refused = Keyed::increment("new", "c");
     let is_admitted = async || Some(refused.send(client).await).filter(is_stored);
     assert_eq!(eventually("the write is admitted", is_admitted).await.json(200)["value"], 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_node_accepts_every_form_of_delete_renewal_and_release_with_a_short_validity() {
+    let cluster = Cluster::single_with(|config| config.memory_max = 512 << 10).await;
+    let client = cluster.client(0);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    client.put("/v1/namespaces/default", r#"{"eviction":"none"}"#).await.json(200);
+    assert_eq!(redis.call("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1").await, "+OK");
+    let (lock, owner) = ("/v1/locks/default/job", r#"{"owner":"ann","ttl_ms":600000}"#);
+    let fence = client.put(lock, owner).await.json(200)["fence"].take();
+
+    client.put("/v1/raw/default/%7Ba%7Dbig", &"x".repeat(768 << 10)).await.json(201);
+    await_full(client).await;
+
+    let deletes = |keys: [&str; 2]| json!(keys.map(|key| json!({"op": "delete", "key": key})));
+    for request in [
+        Keyed::new("txn", "POST", "/v1/txn", json!({"then": deletes(["a", "b"])})),
+        Keyed::batch("batch", &deletes(["c", "d"])),
+        Keyed::new("delete", "DELETE", "/v1/kv/default/e", ""),
+        Keyed::new("fenced", "DELETE", "/v1/kv/default/f", "")
+            .header("X-Quorate-Fence", format!("job={fence}")),
+        Keyed::new("renew", "PUT", lock, owner),
+        Keyed::new("release", "DELETE", &format!("{lock}?owner=ann"), ""),
+    ] {
+        let request = request.valid_until(cluster_time_ms(client).await + SHORT_VALIDITY_MS);
+        request.stored(client).await.json(200);
+    }
+    assert_eq!(redis.call("CACHE.ONCE a GETDEL g").await, "\"1\"");
+
+    assert_eq!(redis.call("EXISTS a b c d e f g").await, ":0");
+    client.get(lock).await.problem(404, "miss");
     cluster.stop().await;
 }

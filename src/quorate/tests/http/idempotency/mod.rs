@@ -3,19 +3,26 @@
 
 mod batches;
 mod budget;
+mod eviction;
+mod flushes;
 mod keys;
 mod limits;
 mod locks;
 mod reference;
+mod refused_operations;
+mod reserve;
+mod surplus;
 mod transactions;
 mod validity;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{Client, HttpResponse};
 
 const INCREMENT: &str = r#"{"op":"incr","init":0}"#;
 const CLUSTER_TIME: &str = "x-quorate-cluster-time-ms";
+/// A validity in ms that is short enough for a record to use the free memory beyond the budget.
+const SHORT_VALIDITY_MS: u64 = 14_000;
 
 /// A request with an idempotency key, of which a test sends several copies.
 #[derive(Debug, Clone)]
@@ -35,6 +42,14 @@ impl Keyed {
 
     fn increment(name: &str, key: &str) -> Self {
         Self::new(name, "PATCH", &format!("/v1/kv/$ns/{key}"), INCREMENT)
+    }
+
+    fn batch(name: &str, operations: &Value) -> Self {
+        Self::new(name, "POST", "/v1/batch", json!({ "operations": operations }))
+    }
+
+    fn token(self, token: &str) -> Self {
+        self.header("Authorization", format!("Bearer {token}"))
     }
 
     fn header(mut self, name: &'static str, value: impl ToString) -> Self {
@@ -99,4 +114,22 @@ async fn assert_missing(client: &Client, key: &str) {
 
 async fn cluster_time_ms(client: &Client) -> u64 {
     client.get("/readyz").await.header(CLUSTER_TIME).parse().unwrap()
+}
+
+/// Returns the number of operations of a batch that have failed.
+fn failures(response: &HttpResponse) -> usize {
+    let statuses = each(&response.json(200), "status");
+    statuses.as_array().unwrap().iter().filter(|status| status.as_u64() >= Some(300)).count()
+}
+
+/// Returns the value of a gauge for each data group, from the response of `/metrics`.
+fn gauges(metrics: &HttpResponse, name: &str) -> Vec<u64> {
+    let text = std::str::from_utf8(&metrics.body).unwrap();
+    let series = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(r#"{group=""#));
+    let of_data_groups = series.filter(|rest| !rest.starts_with('0'));
+    let values: Vec<u64> =
+        of_data_groups.map(|rest| rest.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap() as u64).collect();
+
+    assert!(!values.is_empty(), "{name} is not in\n{text}");
+    values
 }

@@ -80,14 +80,16 @@ async fn copy_gets_the_branch_and_the_reads_of_the_first_execution() {
     assert_eq!(each(&taken.json(200), "value"), json!(["old", 1, null, null]));
     let skipped = without_else.stored(client).await;
     assert_eq!(skipped.json(200)["results"], json!([]));
-    let read = only_reads.stored(client).await;
+    assert_eq!(each(&only_reads.unstored(client).await.json(200), "value"), json!([null, "old", 1]));
 
     // A second execution would now take the other branch.
     client.put("/v1/kv/default/a", r#"{"value":7}"#).await.json(201);
     client.delete("/v1/kv/default/b").await.json(200);
     with_else.assert_replays(client, &taken).await;
     without_else.assert_replays(client, &skipped).await;
-    only_reads.assert_replays(client, &read).await;
+
+    // A transaction without a write has no record, so its copy reads again.
+    assert_eq!(each(&only_reads.unstored(client).await.json(200), "value"), json!([7, null, 1]));
 
     let other = txn("else", &json!({ "then": increments(&KEYS) }));
     other.unstored(client).await.not_applied(422, "invalid-value");
