@@ -90,8 +90,11 @@ class Secured:
         self.cluster.start()
 
     def cluster_time_ms(self):
-        with urllib.request.urlopen(f"{self.node.url}/readyz") as response:
-            return int(response.headers["X-Quorate-Cluster-Time-Ms"])
+        def header():
+            with urllib.request.urlopen(f"{self.node.url}/readyz") as response:
+                return response.headers["X-Quorate-Cluster-Time-Ms"]
+
+        return int(wait_until("the node knows the cluster time", header))
 
     def write_once(self, validity_ms):
         """Increments the key `once`, and returns a function that sends a copy and returns its status."""
