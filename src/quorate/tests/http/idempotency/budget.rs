@@ -119,7 +119,7 @@ async fn transaction_without_a_write_stores_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_results_of_many_users_stay_within_the_budget_and_shut_nobody_out() {
+async fn large_results_of_many_users_stay_within_the_budget_and_shut_out_no_user() {
     let (secured, tokens) = cluster_with_large_value("~* +@all -@admin").await;
     let client = secured.cluster.client(0);
 
