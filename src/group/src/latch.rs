@@ -383,6 +383,17 @@ impl ReplicaLatches {
         let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
 
+        // A request that was released must stop waiting, because its wait holds back other transactions.
+        tokio::select! {
+            biased;
+            () = ticket.released() => {}
+            () = self.await_unlocked(keys) => {}
+        }
+        Ok(ticket)
+    }
+
+    /// Waits until the earlier writes are applied, and no cross-group transaction locks the keys.
+    async fn await_unlocked(&self, keys: &[Key]) {
         // Have the queued `Finish` commands, which release locks, proposed without their usual delay.
         let _expedited = self.batcher.cleanup.expedite();
 
@@ -397,7 +408,6 @@ impl ReplicaLatches {
             let _waiting = self.hold_back_prepares(keys.to_vec());
             self.wait_while(is_locked).await;
         }
-        Ok(ticket)
     }
 
     /// Releases a latch, or cancels the request for it.
