@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
-use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, decode_commands};
+use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, TxnId, decode_commands};
 use quorate_state::map::TtlMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -38,6 +38,14 @@ pub enum Contended {
     Joined,
     /// Too many requests are waiting already.
     QueueFull,
+    /// The batch is a prepare, and its coordinator has withdrawn it. See [`wait_id_of`].
+    Withdrawn,
+}
+
+/// Returns the id under which a transaction's prepare waits for its keys. Releasing this id, like that of a
+/// latch, *withdraws* the prepare: it leaves the queues, and is never proposed.
+pub fn wait_id_of(txn: TxnId) -> LatchId {
+    txn.0 as LatchId
 }
 
 /// The latches of one group, and the writes that wait for them.
@@ -331,6 +339,13 @@ fn is_prepare(command: &Command) -> bool {
     matches!(command.without_delegation(), Command::Prepare(_))
 }
 
+/// Returns the transaction that a batch prepares, if that is its only command.
+fn prepared_by(batch: &Batch) -> Option<TxnId> {
+    let commands = decode_commands(batch.commands.clone(), batch.count as usize).ok()?;
+    let [command] = commands.as_slice() else { return None };
+    if let Command::Prepare(prepare) = command.without_delegation() { Some(prepare.id) } else { None }
+}
+
 impl LatchTicket {
     async fn ready(&self) {
         self.wait_until(|queues| queues.may_proceed(self.number)).await;
@@ -410,7 +425,7 @@ impl ReplicaLatches {
         }
     }
 
-    /// Releases a latch, or cancels the request for it.
+    /// Releases a latch, cancels the request for it, or withdraws a waiting prepare.
     pub fn release(&self, id: LatchId) {
         let number = self.table.state.lock().by_id.get(&id).copied();
         if let Some(number) = number {
@@ -430,7 +445,27 @@ impl ReplicaLatches {
     /// - [`Contended::WouldDeadlock`] if the batch of a latch holder would have to wait.
     /// - [`Contended::Joined`] if a batch that joins several requests would have to wait.
     /// - [`Contended::QueueFull`] if too many requests are waiting.
+    /// - [`Contended::Withdrawn`] if the batch is a prepare whose transaction was cancelled meanwhile.
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
+        // Only prepares have a lock timeout. The second branch does not start unless the batch must wait.
+        tokio::select! {
+            biased;
+            tickets = self.await_free_keys(batch) => tickets,
+            () = self.await_withdrawal(batch), if batch.lock_timeout.is_some() => Err(Contended::Withdrawn),
+        }
+    }
+
+    /// Returns once the coordinator has withdrawn the batch's prepare. The prepare holds a latch without keys
+    /// meanwhile, which blocks nothing and which the coordinator can release.
+    async fn await_withdrawal(&self, batch: &Batch) {
+        let enqueue = |txn| self.table.enqueue(Some(wait_id_of(txn)), false, Vec::new()).ok();
+        match prepared_by(batch).and_then(enqueue) {
+            Some(ticket) => ticket.released().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn await_free_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
         // Read locks are shared, so overlapping readers could keep a key locked forever. Yield to the
         // requests that wait for the lock. This happens before the batch has a ticket, so that two readers
         // cannot wait for each other.
@@ -547,7 +582,7 @@ impl ReplicaLatches {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_state::command::{Get, Prepare, Txn, TxnId};
+    use quorate_state::command::{Get, Prepare, Txn};
 
     use super::*;
 

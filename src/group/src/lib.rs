@@ -89,7 +89,7 @@ pub use compaction::ReplicaSnapshots;
 pub use digests::ReplicaDigests;
 pub use eviction::{FrequencyChunk, HotKeys, MemoryShare, ReadReport};
 pub use key_stats::{KeyAccesses, KeyStats};
-pub use latch::{Contended, LatchTicket, ReplicaLatches};
+pub use latch::{Contended, LatchTicket, ReplicaLatches, wait_id_of};
 pub use leader_progress::watch_leader_progress;
 pub use leadership::divergence::Divergence;
 pub use lease::LeaseTerms;

@@ -125,8 +125,8 @@ pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_PASSES_MAX;
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How often a request checks this node's replica during `FETCH_REPLICA_WAIT_MAX`.
 pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
-/// The first pause before the abort of a cancelled transaction is repeated. It doubles each time.
-pub const TXN_ABORT_PAUSE_MIN: Duration = Duration::from_millis(5);
+/// How often the coordinator of a cancelled transaction withdraws a prepare that has had no response yet.
+pub const TXN_WITHDRAWAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a group's leader resolves an unfinished cross-group transaction.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
 /// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its

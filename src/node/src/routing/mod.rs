@@ -178,7 +178,7 @@ impl Router {
     /// be the first to learn of the next leader. For a group that is down, only nodes that are known to be
     /// alive are tried, since the others could take the whole timeout. That also excludes a cached leader
     /// that has joined the cluster without this node's knowledge.
-    fn target(&self, group: GroupId, tried: usize, is_down: bool) -> Option<NodeId> {
+    pub(crate) fn target(&self, group: GroupId, tried: usize, is_down: bool) -> Option<NodeId> {
         let is_usable = |node: &NodeId| !is_down || self.storage.is_alive(*node);
         let has_leader =
             || self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some());

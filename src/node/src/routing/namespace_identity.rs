@@ -24,6 +24,7 @@ use crate::limits::{NO_LEADER_RETRY_AFTER_MS, ROUTE_PAUSE};
 use crate::metadata::ClusterMetadata;
 
 /// The metadata in which one attempt of a request resolves its names.
+#[derive(Clone, Default)]
 struct Names {
     metadata: Option<Arc<ClusterMetadata>>,
     /// Set once the attempt has used a namespace that was deleted since. All its later reads and writes
@@ -43,6 +44,11 @@ pub(crate) fn with_names<F: Future>(
     let names = Names { metadata, are_outdated: Cell::new(false) };
     let report = |output| (output, NAMES.with(|names| names.are_outdated.get()));
     NAMES.scope(names, work.map(report))
+}
+
+/// Gives `work` the names of the current request, so that another task can complete it.
+pub(crate) fn with_current_names<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    NAMES.scope(NAMES.try_with(Names::clone).unwrap_or_default(), work)
 }
 
 /// Returns whether the current request refers to namespaces by name. Its reads and writes must then be sent

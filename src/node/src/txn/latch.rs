@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use quorate_api::error::Result;
-use quorate_group::{Group, LatchId, LatchTicket, wire};
+use quorate_group::{Group, LatchId, LatchTicket, wait_id_of, wire};
 use quorate_primitives::codec::put_value;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::random;
+use quorate_state::command::TxnId;
 use quorate_transport::peer::{Lane, Responder, Transport};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -21,7 +22,7 @@ use super::Coordinator;
 use crate::deadline::{deadline_in, left, millis_until};
 use crate::errors::contention_timeout;
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
-use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
+use crate::routing::{Attempt, Router, attempt_of, queue_full, should_reroute, wait_deadline};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 
@@ -56,20 +57,32 @@ enum GroupLatch {
 
 impl Drop for GroupLatch {
     fn drop(&mut self) {
-        if let Self::Remote { transport, leader, group, id } = self
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let request: LatchRequest =
-                LatchRequest { group: *group, id: *id, timeout_ms: 0, keys: Vec::new() };
-            let transport = transport.clone();
-            let leader = *leader;
-            let body = wire::encode(|out| put_value(out, &request));
-            runtime.spawn(async move {
-                // If the message is lost, the latch expires.
-                let _ =
-                    transport.call(leader, Lane::Control, rpc::LATCH, body, REQUEST_TIMEOUT_DEFAULT).await;
-            });
+        if let Self::Remote { transport, leader, group, id } = self {
+            send_release(transport.clone(), *leader, *group, *id);
         }
+    }
+}
+
+/// Releases a latch at another node, in the background. If the message is lost, the latch expires.
+fn send_release(transport: Transport, leader: NodeId, group: GroupId, id: LatchId) {
+    let Ok(runtime) = Handle::try_current() else { return };
+
+    let request: LatchRequest = LatchRequest { group, id, timeout_ms: 0, keys: Vec::new() };
+    let body = wire::encode(|out| put_value(out, &request));
+    runtime.spawn(async move {
+        let _ = transport.call(leader, Lane::Control, rpc::LATCH, body, REQUEST_TIMEOUT_DEFAULT).await;
+    });
+}
+
+/// Makes a group's leader refuse a transaction's prepare, if that is waiting for its keys there. This has no
+/// effect on a prepare that has not arrived yet, or has been proposed.
+pub(super) fn withdraw_prepare(router: &Router, group: GroupId, txn: TxnId) {
+    let Some(leader) = router.target(group, 0, router.is_down(group)) else { return };
+
+    if leader != router.id {
+        send_release(router.storage.transport.clone(), leader, group, wait_id_of(txn));
+    } else if let Some(replica) = router.storage.replicas.get(group) {
+        replica.latches().release(wait_id_of(txn));
     }
 }
 

@@ -7,12 +7,14 @@
 //! the background.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
@@ -33,8 +35,10 @@ use crate::limits::{
     ROUND_UNORDERED_WAIT, TXN_OVERDUE, TXN_PROBE_INTERVAL, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX,
     TXN_WAIT_PER_DELAY,
 };
+use crate::routing::namespace_identity::with_current_names;
 use crate::routing::unknown;
 use crate::writes::DecidedTxn;
+use crate::writes::large_command::is_large_command;
 
 /// How the prepares of an attempt wait for keys that other transactions have locked or latched.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +70,12 @@ impl PrepareCounts {
     }
 }
 
+/// The response to a prepare that is in flight. It borrows nothing, so it can outlive a cancelled request.
+pub(super) type PendingResponse = BoxFuture<'static, Result<Replies, Error>>;
+
+/// The groups to which a prepare has been sent, with the responses that have not arrived yet.
+pub(super) type SentPrepares = BTreeMap<GroupId, Option<PendingResponse>>;
+
 /// An attempt in progress. If it is dropped without an outcome, it is aborted in the background where
 /// possible.
 pub(super) struct Prepares<'a> {
@@ -79,8 +89,7 @@ pub(super) struct Prepares<'a> {
     /// Keeps the groups' leaders from resolving the transaction as overdue. `None` once the outcome is
     /// known.
     active: Option<ActiveTxn>,
-    /// The groups to which a prepare has been sent.
-    sent: Mutex<Vec<GroupId>>,
+    sent: Mutex<SentPrepares>,
 }
 
 impl Drop for Prepares<'_> {
@@ -88,8 +97,8 @@ impl Drop for Prepares<'_> {
         if let Some(active) = self.active.take()
             && Handle::try_current().is_ok()
         {
-            let groups = std::mem::take(self.sent.get_mut());
-            task::spawn(self.coordinator.resolver.clone().abandon(active, groups));
+            let sent = std::mem::take(self.sent.get_mut());
+            task::spawn(with_current_names(self.coordinator.resolver.clone().abandon(active, sent)));
         }
     }
 }
@@ -188,7 +197,6 @@ impl<'a> Prepares<'a> {
         let mut prepares = FuturesUnordered::new();
         for &(group, share) in shares {
             silent.insert(group);
-            self.sent.lock().push(group);
             prepares.push(async move { (group, self.prepare(group, share, has_locks).await) });
         }
         votes.unsent -= shares.len();
@@ -267,14 +275,13 @@ impl<'a> Prepares<'a> {
 
         loop {
             let batch = batch.clone().with_lock_timeout(Some(left(give_up_at)));
-            let Replies { time_ms, mut replies } =
-                match self.coordinator.writer.write_group(group, batch, self.deadline.at()).await {
-                    Ok(response) => response,
-                    Err(error) if is_leaderless(group, &error) => {
-                        return Err(Failure::Leaderless(group, error));
-                    }
-                    Err(error) => return Err(Failure::Error(error)),
-                };
+            let Replies { time_ms, mut replies } = match self.send(group, batch).await {
+                Ok(response) => response,
+                Err(error) if is_leaderless(group, &error) => {
+                    return Err(Failure::Leaderless(group, error));
+                }
+                Err(error) => return Err(Failure::Error(error)),
+            };
             self.coordinator.reader.group_times.learn(group, time_ms);
 
             // A late reply shows that the cluster is busy, so the holder of a lock needs longer too. Extend
@@ -297,6 +304,31 @@ impl<'a> Prepares<'a> {
                 }
             });
         }
+    }
+
+    /// Sends a prepare, and waits for its response. The pending response is stored in `self`, so that
+    /// dropping the attempt can pass it to the task that aborts.
+    async fn send(&self, group: GroupId, prepare: Batch) -> Result<Replies, Error> {
+        let is_large = is_large_command(group, &prepare);
+        let writer = self.coordinator.writer.clone();
+        let deadline = self.deadline.at();
+        let response = async move { writer.write_group(group, prepare, deadline).await }.boxed();
+
+        // The transfer of a large prepare ends with its request, whose client is charged for the memory.
+        if is_large {
+            self.sent.lock().insert(group, None);
+            return response.await;
+        }
+
+        self.sent.lock().insert(group, Some(response));
+        poll_fn(|cx| {
+            let mut sent = self.sent.lock();
+            let pending = sent.entry(group).or_default();
+            let result = ready!(pending.as_mut().expect("a group has one prepare at a time").poll_unpin(cx));
+            *pending = None;
+            Poll::Ready(result)
+        })
+        .await
     }
 
     /// Returns how long a prepare may wait for its keys.

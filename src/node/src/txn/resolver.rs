@@ -20,12 +20,14 @@ use quorate_primitives::{GroupId, mutant, task};
 use quorate_state::command::{Abort, Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::active::{ActiveTxn, ActiveTxns};
+use super::latch::withdraw_prepare;
+use super::prepares::{PendingResponse, SentPrepares};
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, TXN_ABORT_PAUSE_MIN, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE,
-    TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
+    REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
+    TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE, TXN_WITHDRAWAL_INTERVAL,
 };
 use crate::routing::Router;
 use crate::writes::{DecidedTxn, Writer};
@@ -178,41 +180,48 @@ impl Resolver {
         Some(response.replies == [Reply::Decided(false)])
     }
 
-    /// Tries to abort a transaction whose request has timed out or was cancelled, in the `groups` to which
-    /// a prepare was sent. Otherwise its keys would stay locked until it is overdue, and for as long as any
+    /// Tries to abort a transaction whose request has timed out or was cancelled, in the groups to which a
+    /// prepare was `sent`. Otherwise its keys would stay locked until it is overdue, and for as long as any
     /// participant is unavailable.
-    pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, groups: Vec<GroupId>) {
-        let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
-        let aborts = groups.iter().map(|&group| self.abort_once_prepared(txn.id, group, deadline));
+    pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, sent: SentPrepares) {
+        let groups = sent.keys().copied().collect();
+        let aborts = sent.into_iter().map(|(group, response)| self.abort_prepare(txn.id, group, response));
         let accepted = join_all(aborts).await;
 
         // One accepted abort decides the transaction. A group that a resolver has queried refuses an
         // `Abort`, so it needs the decision in a `Finish` instead.
-        if accepted.contains(&true) && accepted.contains(&false) {
+        if accepted.contains(&Some(true)) && accepted.contains(&Some(false)) {
             self.resolve_later(DecidedTxn { id: txn.id, commits: false, groups });
         }
     }
 
-    /// Repeats an [`Abort`] until the group accepts it. Returns whether that happened before the deadline.
-    ///
-    /// An abort can overtake its prepare, which may be waiting for a lock at the leader. That prepare would
-    /// then lock the keys with no coordinator left. Clients that send a second copy of a slow request
-    /// cancel requests all the time, so a busy key would be locked most of the time. The group could
-    /// instead record each abort and reject the late prepare, but cancelled requests could then use up the
-    /// records that resolvers depend on.
-    async fn abort_once_prepared(&self, id: TxnId, group: GroupId, deadline: Instant) -> bool {
-        let mut pause = TXN_ABORT_PAUSE_MIN;
-        loop {
-            if self.try_abort(id, group, deadline).await == Some(true) {
-                return true;
-            }
-            if Instant::now() + pause >= deadline {
-                return false;
-            }
+    /// Ends the prepare that was sent to a group, and sends an [`Abort`]. Returns whether the group has
+    /// accepted it, or `None` if the group needs none because it has rejected the prepare.
+    async fn abort_prepare(
+        &self,
+        id: TxnId,
+        group: GroupId,
+        pending: Option<PendingResponse>,
+    ) -> Option<bool> {
+        // The withdrawal keeps the prepares of cancelled requests from filling the queue of a busy key.
+        withdraw_prepare(&self.router, group, id);
 
-            sleep(pause).await;
-            pause *= 2;
+        // An abort that overtook its prepare would have no effect, so wait for the response, which arrives by
+        // the request's deadline. The withdrawal may have overtaken the prepare too, so it is repeated.
+        if let Some(mut pending) = pending {
+            let response = loop {
+                match timeout(TXN_WITHDRAWAL_INTERVAL, &mut pending).await {
+                    Ok(response) => break response,
+                    Err(_) => withdraw_prepare(&self.router, group, id),
+                }
+            };
+            if response.is_ok_and(|response| matches!(response.replies[..], [Reply::Rejected(_)])) {
+                return None;
+            }
         }
+
+        let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
+        Some(self.try_abort(id, group, deadline).await == Some(true))
     }
 
     /// Begins to resolve a group's overdue transactions. They are resolved concurrently, so that an

@@ -38,7 +38,7 @@ pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
 }
 
 /// Returns whether a batch must be staged. Senders put a large command into a batch of its own.
-pub(super) fn is_large_command(group: GroupId, batch: &Batch) -> bool {
+pub(crate) fn is_large_command(group: GroupId, batch: &Batch) -> bool {
     batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP
 }
 

@@ -321,7 +321,7 @@ impl Writer {
         };
         let _tickets = match timeout_at(give_up_at.unwrap_or(wait_until), waiting).await {
             Ok(Ok(tickets)) => tickets,
-            Ok(Err(Contended::WouldDeadlock)) => return locked(),
+            Ok(Err(Contended::WouldDeadlock | Contended::Withdrawn)) => return locked(),
             Err(_) if give_up_at.is_some() => return locked(),
             Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
             // `Joined` means that the batch combines several requests, of which some may not need to wait.
