@@ -85,6 +85,8 @@ pub(super) struct Prepares<'a> {
     /// time is too old, because its record of an abort may have expired since.
     start_times: BTreeMap<GroupId, GroupTime>,
     locking: Locking,
+    /// Whether a prepare waits only briefly for its keys even if the attempt has no locks yet.
+    always_waits_briefly: bool,
     deadline: Deadline,
     /// Keeps the groups' leaders from resolving the transaction as overdue. `None` once the outcome is
     /// known.
@@ -119,7 +121,16 @@ impl<'a> Prepares<'a> {
         let start_times = shares.keys().copied().zip(times).collect();
         let active = Some(coordinator.resolver.active.begin(id));
         let deadline = Deadline::new(deadline, coordinator.router.request_timeout());
-        Ok(Self { coordinator, id, start_times, locking, deadline, active, sent: Mutex::default() })
+        Ok(Self {
+            coordinator,
+            id,
+            start_times,
+            locking,
+            always_waits_briefly: false,
+            deadline,
+            active,
+            sent: Mutex::default(),
+        })
     }
 
     fn participants(&self) -> Vec<GroupId> {
@@ -154,6 +165,10 @@ impl<'a> Prepares<'a> {
         last: GroupId,
         last_share: impl FnOnce(&BTreeMap<GroupId, Replies>) -> GroupShare,
     ) -> AttemptResult {
+        // The last prepare is out of order, so it can wait only briefly, and on busy keys it usually fails.
+        // A long wait for the other keys would then have been wasted. The caller waits for latches instead.
+        self.always_waits_briefly = true;
+
         let mut votes = Votes { unsent: shares.len(), ..Votes::default() };
         let others: Vec<(GroupId, &GroupShare)> = shares
             .iter()
@@ -337,7 +352,7 @@ impl<'a> Prepares<'a> {
         let remaining = round_lock_timeout.unwrap_or_else(|| left(self.deadline.at()));
         if latch.is_some() {
             Duration::ZERO
-        } else if !has_locks || mutant!(TxnDeadlock) {
+        } else if (!has_locks && !self.always_waits_briefly) || mutant!(TxnDeadlock) {
             remaining
         } else if conflicts == 0 {
             let wait = if round_lock_timeout.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
