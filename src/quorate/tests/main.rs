@@ -5,6 +5,7 @@ mod architecture;
 mod auth;
 mod backup;
 mod client_library;
+mod contended_transactions;
 mod copied_cluster;
 mod corrupt_data_dir;
 mod embedding;

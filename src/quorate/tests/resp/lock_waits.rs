@@ -1,6 +1,6 @@
 //! The wait for a lock or a fill lease ends with its connection, like that of `BLPOP`.
 
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Redis, eventually, request};
@@ -166,5 +166,34 @@ async fn redis_command_over_http_waits_until_its_client_leaves() {
     // The lock of the owner `next` expires during this wait.
     let granted = cluster.client(0).post("/v1/redis", &body(WAIT_FOR_LOCK)).await.json(200);
     assert!(granted["result"].is_u64(), "{granted}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_of_the_http_api_ends_with_the_connection() {
+    let (cluster, mut owner, token) = with_owner().await;
+    let body = r#"{"owner":"gone","ttl_ms":600000}"#;
+
+    for (target, header, body) in [
+        ("PUT /v1/locks/default/job?wait=60s", "", body),
+        ("PUT /v1/locks/default/job?wait=60s", "Idempotency-Key: gone\r\n", body),
+        ("GET /v1/kv/default/k?fill=60s&wait=60s", "", ""),
+    ] {
+        let mut stream = TcpStream::connect(cluster.servers[0].http).await.unwrap();
+        let head = format!("{target} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: {}", body.len());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+
+        // A later request waits for the lock in vain, and so outlasts the first attempt of the one above.
+        let later = r#"{"owner":"later","ttl_ms":1000}"#;
+        cluster.client(0).put("/v1/locks/default/job?wait=50ms", later).await.problem(423, "locked");
+
+        // The server closes its side of the connection when it drops the request.
+        stream.shutdown().await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "", "{target}");
+    }
+
+    assert_nothing_is_taken(&mut owner, &token).await;
     cluster.stop().await;
 }
