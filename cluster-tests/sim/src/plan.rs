@@ -103,6 +103,11 @@ pub enum Fault {
     /// The leader and enough other processes for a majority are killed, and stay down for longer than most
     /// TTLs.
     Outage,
+    /// All processes are killed, and start with wall clocks that are ahead or behind by up to a day. Soon
+    /// afterwards they are killed again, and start with the clocks that they had before.
+    WrongClockOutage,
+    /// The boot clock of one machine jumps ahead by up to an hour.
+    BootClockJump,
 }
 
 /// The faults that swarm testing samples from.

@@ -8,6 +8,7 @@ mod lasting;
 mod lost_replies;
 mod partition;
 mod scripted;
+mod wrong_clocks;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ const DRIFT_PPM_MAX: i64 = 20_000;
 const SLOW_SYNC_NS: u64 = 300 * MS;
 /// Milliseconds in ten years.
 const TEN_YEARS_MS: i64 = 315_360_000_000;
+/// The longest jump of a boot clock, in ns.
+const BOOT_CLOCK_JUMP_NS_MAX: u64 = 3600 * SECOND;
 /// Maximum free space left on a full disk, in bytes.
 const LEFT_ON_FULL_DISK: usize = 2 << 20;
 
@@ -53,6 +56,10 @@ enum Undo {
     },
     /// Not an undo, but a later step of [`Fault::LostReplies`].
     LoseReplies(lost_replies::Step),
+    /// Restarts all machines, and takes this error in ms out of their wall clocks.
+    CorrectClocks {
+        error_ms: i64,
+    },
 }
 
 /// Injects faults according to a plan and a seed.
@@ -143,6 +150,9 @@ impl Nemesis {
         if let Undo::LoseReplies(step) = undo {
             return self.continue_losing_replies(cluster, step);
         }
+        if let Undo::CorrectClocks { error_ms } = undo {
+            return self.restart_all_with_clock_step(cluster, -error_ms);
+        }
         if let Undo::HealLinks(links) = undo {
             let usual = cluster.plan.link;
             for (from, to) in links {
@@ -174,7 +184,11 @@ impl Nemesis {
             Undo::NoDrift(_) => machine.clock.drift(0),
             Undo::FreeSpace(_) => machine.set_free_space(None),
             Undo::FastSync(_) => machine.sync_ns = usual_sync_ns,
-            Undo::HealLinks(_) | Undo::Reach(_) | Undo::CrashVoter { .. } | Undo::LoseReplies(_) => {}
+            Undo::HealLinks(_)
+            | Undo::Reach(_)
+            | Undo::CrashVoter { .. }
+            | Undo::LoseReplies(_)
+            | Undo::CorrectClocks { .. } => {}
         }
     }
 
@@ -216,8 +230,10 @@ impl Nemesis {
             Fault::LateSurvivor => self.outlive_majority(cluster),
             Fault::LostReplies => self.lose_replies(cluster, number),
             Fault::Outage => self.kill_majority(cluster),
+            Fault::WrongClockOutage => self.restart_with_wrong_clocks(cluster),
             Fault::Pause
             | Fault::ClockJump
+            | Fault::BootClockJump
             | Fault::Drift
             | Fault::Suspend
             | Fault::FailedSync
@@ -242,6 +258,10 @@ impl Nemesis {
                 return machine.clock.jump(if random.random_bool(0.7) { small } else { large });
             }
             Fault::Suspend => return machine.clock.suspend(random.random_range(0..=5 * SECOND)),
+            // A process cannot distinguish a jump of its boot clock from a suspend.
+            Fault::BootClockJump => {
+                return machine.clock.suspend(random.random_range(0..=BOOT_CLOCK_JUMP_NS_MAX));
+            }
             Fault::FailedSync => {
                 let fault = DiskFault::Fail(std::io::ErrorKind::Other);
                 return machine.disk.fault_at(random.random_range(0..=20), fault);
