@@ -267,6 +267,9 @@ pub struct Plan {
     pub has_origin: bool,
     /// Whether several copies of idempotent requests are sent.
     pub has_idempotent_requests: bool,
+    /// Whether `FLUSHALL` runs between those copies. It deletes the keys of all workloads, so no other one
+    /// may run.
+    pub flushes_all: bool,
     /// Whether namespaces are deleted, created and reconfigured.
     pub changes_namespaces: bool,
     /// Which writes are acknowledged before they are on disk.
@@ -325,6 +328,7 @@ impl Plan {
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
             has_idempotent_requests: seed.stream("has idempotent requests").random_bool(0.2),
+            flushes_all: false,
             changes_namespaces: seed.stream("changes namespaces").random_bool(0.3),
             durability: DurabilityMode::None,
             keys: random.random_range(1..=4),

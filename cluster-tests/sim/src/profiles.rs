@@ -14,6 +14,7 @@
 use clap::ValueEnum;
 use quorate_checker::history::Consistency;
 use quorate_primitives::limits::CHUNK_BYTES;
+use rand::Rng;
 
 use crate::plan::{CacheLimit, DurabilityMode, Fault, Plan, Scenario, Script};
 use crate::world::clock::MS;
@@ -76,8 +77,8 @@ pub enum Profile {
     /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots,
     /// or a slot migration.
     Retries,
-    /// Delayed copies of idempotent requests reach different nodes, with paused coordinators, slot
-    /// migrations, clock jumps and outages.
+    /// Delayed copies of idempotent requests reach different nodes, with paused coordinators, callers
+    /// that hang up, `FLUSHALL`, slot migrations, clock jumps, and outages with wrong clocks.
     Idempotency,
     /// Pipelines of reads, writes and transactions on few keys, with slow links, leader changes and slot
     /// migrations.
@@ -534,35 +535,44 @@ impl Plan {
                 ..three
             },
 
-            Profile::Idempotency => Self {
-                has_idempotent_requests: true,
-                faults: vec![
-                    Fault::MoveSlots,
-                    Fault::MoveSlots,
-                    Fault::MoveSlots,
-                    Fault::ClockJump,
-                    Fault::ClockJump,
-                    Fault::Pause,
-                    Fault::Kill,
-                    // This fault is needed because a wall clock moves the time of a group only after an
-                    // outage.
-                    Fault::KillMany,
-                    Fault::IsolateLeader,
-                    Fault::SlowLink,
-                    Fault::Transfer,
-                    Fault::Snapshot,
-                ],
-                timing_ms: [20, 100, 200],
-                nodes: self.nodes,
-                groups: 3,
-                clients: 1,
-                pause_ns: 60 * MS,
-                snapshot_log: 16 << 10,
-                fault_interval_ns: 400 * MS,
-                fault_duration_ns: self.fault_duration_ns.min(2000 * MS),
-                link,
-                ..three
-            },
+            Profile::Idempotency => {
+                let flushes_all = seed.stream("flushes all").random_bool(0.4);
+                let mut plan = Self {
+                    has_idempotent_requests: true,
+                    flushes_all,
+                    faults: vec![
+                        Fault::MoveSlots,
+                        Fault::MoveSlots,
+                        Fault::MoveSlots,
+                        Fault::ClockJump,
+                        Fault::ClockJump,
+                        Fault::Pause,
+                        Fault::Kill,
+                        // This fault is needed because a wall clock moves the time of a group only after an
+                        // outage.
+                        Fault::KillMany,
+                        Fault::WrongClockOutage,
+                        Fault::IsolateLeader,
+                        Fault::SlowLink,
+                        Fault::Transfer,
+                        Fault::Snapshot,
+                    ],
+                    timing_ms: [20, 100, 200],
+                    nodes: self.nodes,
+                    groups: 3,
+                    clients: u64::from(!flushes_all),
+                    pause_ns: 60 * MS,
+                    snapshot_log: 16 << 10,
+                    fault_interval_ns: 400 * MS,
+                    fault_duration_ns: self.fault_duration_ns.min(2000 * MS),
+                    link,
+                    ..three
+                };
+                if seed.stream("boot clock jumps").random_bool(0.3) {
+                    plan.faults.push(Fault::BootClockJump);
+                }
+                plan
+            }
 
             Profile::Pipelines => Self {
                 faults: vec![

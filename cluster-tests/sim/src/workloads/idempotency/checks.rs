@@ -6,9 +6,10 @@
 //!   copy.
 //! - A request whose stored result is a refusal is never applied. One whose stored result is a success is
 //!   applied, with the versions that the result names.
-//! - The writes of a batch to one key keep their order, and writes under a lock keep the order of their
-//!   fencing tokens.
+//! - Writes under a lock keep the order of their fencing tokens.
 //! - A request owns a lock only with the fencing token in its stored result.
+//!
+//! [`super::batch`] has the checks of batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_state::command::{Command, LockValue, Rejection, Reply};
 use quorate_state::map::Entry;
 
+use super::flush::Retention;
 use super::generator::fenced_log;
 use super::request::{Request, Write, is_refusal_of_copy};
 
@@ -26,7 +28,7 @@ use super::request::{Request, Write, is_refusal_of_copy};
 #[derive(Debug, Default)]
 pub(super) struct FinalState {
     entries: BTreeMap<Key, Entry>,
-    /// The latest time that the replicated clock of any group showed in a read, in ms.
+    /// The latest group time that any read has shown, in ms.
     latest_ms: u64,
 }
 
@@ -54,6 +56,20 @@ impl FinalState {
         if let Some(entry) = found.entry {
             self.entries.insert(key, entry.decompressed().expect("a stored value is intact"));
         }
+    }
+
+    /// Returns the value of a key, which is empty if the key is missing.
+    pub(super) fn value(&self, key: &Key) -> &[u8] {
+        self.entries.get(key).map_or(&[], |entry| &entry.value)
+    }
+
+    /// Returns whether a record that was stored at one of these group times may have lasted its ten minutes.
+    ///
+    /// A group that resumes from an outage with a wall clock that is ahead loses its idempotency records
+    /// early. If a request does not state until when it is valid, the group then cannot distinguish its
+    /// retry from a new request. That is a documented limitation, so such requests are not checked.
+    pub(super) fn has_time_leapt(&self, stored_ms: impl Iterator<Item = u64>) -> bool {
+        self.latest_ms - stored_ms.fold(self.latest_ms, u64::min) >= IDEMPOTENCY_TTL_MS
     }
 
     fn effect_of(&self, command: &Command) -> Effect {
@@ -90,28 +106,19 @@ impl FinalState {
     }
 }
 
-/// Checks all requests. Returns a description of the first violation.
-pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(), String> {
-    // A group that resumes from an outage with a wall clock that is ahead loses its idempotency records
-    // (the stored results) early. If a request does not state until when it is valid, the group then cannot
-    // distinguish its retry from a new request. That is a documented limitation, so such requests are
-    // skipped.
-    let mut earliest_ms = state.latest_ms;
-    for write in requests.iter().flat_map(|request| &request.writes) {
-        earliest_ms =
-            write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms.as_ms()));
-    }
-    let has_time_leapt = state.latest_ms - earliest_ms >= IDEMPOTENCY_TTL_MS;
+/// Checks all requests. A flush may have deleted the effects of the first `flushed` ones. Returns a
+/// description of the first violation.
+pub(super) fn check(requests: &[Arc<Request>], flushed: usize, state: &FinalState) -> Result<(), String> {
+    let stored = requests.iter().flat_map(|request| request.write.results.lock().stored.clone());
+    let has_time_leapt = state.has_time_leapt(stored.map(|written| written.time_ms.as_ms()));
     let is_protected = |request: &&Request| request.validity_ms.is_some() || !has_time_leapt;
     let protected: Vec<&Request> = requests.iter().map(Arc::as_ref).filter(is_protected).collect();
 
     for request in &protected {
-        for write in &request.writes {
-            let checked = check_results(write)
-                .and_then(|()| check_effects(write, state))
-                .and_then(|()| check_batch_order(request, write, state));
-            checked.map_err(|problem| format!("{problem}: {request:?}"))?;
-        }
+        let retention = Retention::of(request.number, flushed);
+        let checked =
+            check_results(&request.write).and_then(|()| check_effects(&request.write, retention, state));
+        checked.map_err(|problem| format!("{problem}: {request:?}"))?;
     }
 
     check_fences(&protected, state)?;
@@ -121,7 +128,7 @@ pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(),
 /// Describes what the requests have covered, for the trace.
 pub(super) fn summary(requests: &[Arc<Request>]) -> String {
     let (mut writes, mut stored, mut refused, mut replays, mut late) = (0, 0, 0, 0, 0);
-    for write in requests.iter().flat_map(|request| &request.writes) {
+    for write in requests.iter().map(|request| &request.write) {
         let results = write.results.lock();
         let first = results.stored.first().map(|written| &written.reply);
 
@@ -156,13 +163,17 @@ fn check_results(write: &Write) -> Result<(), String> {
 }
 
 /// Checks that the final state shows at most one execution of a write, and the one that its results describe.
-fn check_effects(write: &Write, state: &FinalState) -> Result<(), String> {
+fn check_effects(write: &Write, retention: Retention, state: &FinalState) -> Result<(), String> {
     let results = write.results.lock();
     let [then, otherwise] = branches(&write.command);
     let is_applied = |command: &Command| state.position_of(command).is_some();
+    let effect_of = |command: &Command| match state.effect_of(command) {
+        Effect::Absent if retention == Retention::MayBeFlushed => Effect::Hidden,
+        effect => effect,
+    };
 
     for command in then.iter().chain(otherwise) {
-        if state.effect_of(command) == Effect::Repeated {
+        if effect_of(command) == Effect::Repeated {
             return Err(format!("{command:?} was applied more than once"));
         }
         if is_applied(command) && results.possible_executions == 0 {
@@ -171,7 +182,7 @@ fn check_effects(write: &Write, state: &FinalState) -> Result<(), String> {
     }
 
     for (branch, other) in [(then, otherwise), (otherwise, then)] {
-        let has_gap = branch.iter().any(|command| state.effect_of(command) == Effect::Absent);
+        let has_gap = branch.iter().any(|command| effect_of(command) == Effect::Absent);
         if branch.iter().any(is_applied) && (has_gap || other.iter().any(is_applied)) {
             return Err("the effects of a transaction are not those of one whole branch".to_owned());
         }
@@ -192,7 +203,7 @@ fn check_effects(write: &Write, state: &FinalState) -> Result<(), String> {
     }
 
     for (command, reply) in executed.iter().zip(replies) {
-        match (state.effect_of(command), reply) {
+        match (effect_of(command), reply) {
             (Effect::Hidden, _) => {}
             (Effect::Once { len, version }, Reply::Written(written))
                 if written.len == len && version.is_none_or(|version| version == written.version) => {}
@@ -211,23 +222,13 @@ fn branches(command: &Command) -> [&[Command]; 2] {
     }
 }
 
-fn check_batch_order(request: &Request, write: &Write, state: &FinalState) -> Result<(), String> {
-    if let Some(earlier) = write.follows
-        && let Some(position) = state.position_of(&write.command)
-        && state.position_of(&request.writes[earlier].command).is_none_or(|other| other > position)
-    {
-        return Err(format!("{:?} was applied before write {earlier} of its batch", write.command));
-    }
-    Ok(())
-}
-
 /// Checks that the fencing tokens of the writes under the lock never decrease, in the order in which their
 /// appends took effect.
 fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String> {
     let log = fenced_log();
     let mut tokens = BTreeMap::new();
     for request in requests {
-        let [commands, _] = branches(&request.writes[0].command);
+        let [commands, _] = branches(&request.write.command);
         if let Some(fence) = &request.fence
             && let Some(mark) = commands.iter().find(|command| command.key() == Some(&log))
             && let Some(position) = state.position_of(mark)
@@ -246,14 +247,14 @@ fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String>
 /// the lock again, they would show a token that its owner never received.
 fn check_lock_owners(requests: &[&Request]) -> Result<(), String> {
     for request in requests {
-        let first = request.writes[0].results.lock().stored.first().cloned();
+        let first = request.write.results.lock().stored.first().cloned();
         let Some(Reply::Found(Some(entry))) = first.map(|written| written.reply) else { continue };
         let seen = LockValue::parse(&entry.value).map_err(|rejection| rejection.to_string())?;
 
         let Some(owner) = requests.iter().find(|owner| owner.number.to_string() == seen.owner) else {
             continue;
         };
-        let has_result = !owner.writes[0].results.lock().stored.is_empty();
+        let has_result = !owner.write.results.lock().stored.is_empty();
         if has_result && owner.granted_lock().as_ref() != Some(&seen) {
             return Err(format!("the lock was held as {seen:?}, which its owner was not told: {owner:?}"));
         }

@@ -37,8 +37,6 @@ const LOCK_TTL_MS: u64 = 500;
 const LOGS: u32 = 4;
 /// The number of flags.
 const FLAGS: u32 = 2;
-/// The most writes of a batch.
-const BATCH_WRITES_MAX: usize = 5;
 
 /// Returns a random request that follows the `earlier` ones.
 pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request {
@@ -47,36 +45,37 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request 
     let granted = earlier.iter().rev().find_map(|request| request.granted_lock());
 
     let mut fence = None;
-    let (kind, commands) = match (random.random_range(0..20), granted) {
-        (0..2, _) => (Kind::Single, vec![increment(number, 0)]),
-        (2..4, _) => (Kind::Single, vec![set_if_absent(flag, number)]),
-        (4..6, _) => (Kind::Single, vec![Command::Delete(Delete { key: flag, condition: Condition::None })]),
-        (6..9, _) => {
-            let positions = 0..random.random_range(2..=BATCH_WRITES_MAX);
-            (Kind::Batch, positions.map(|position| append(log(random), number, position)).collect())
-        }
-        (9..14, _) => (Kind::Transaction, vec![transaction(random, flag, number)]),
-        (14..17, Some(granted)) => {
+    let (kind, command) = match (random.random_range(0..17), granted) {
+        (0..2, _) => (Kind::Single, increment(number, 0)),
+        (2..4, _) => (Kind::Single, set_if_absent(flag, number)),
+        (4..6, _) => (Kind::Single, Command::Delete(Delete { key: flag, condition: Condition::None })),
+        (6..11, _) => (Kind::Transaction, transaction(random, flag, number)),
+        (11..14, Some(granted)) => {
             fence = Some(Fence { lock: lock(), number: granted.fence });
             let mark = append(fenced_log(), number, 0);
             if random.random_bool(0.5) {
-                (Kind::Single, vec![mark])
+                (Kind::Single, mark)
             } else {
                 let txn = Txn::new(Vec::new(), vec![increment(number, 0), mark]);
-                (Kind::Transaction, vec![Command::Txn(txn)])
+                (Kind::Transaction, Command::Txn(txn))
             }
         }
-        (17, Some(granted)) => {
-            (Kind::Single, vec![Command::ReleaseLock(ReleaseLock { key: lock(), owner: granted.owner })])
+        (14, Some(granted)) => {
+            (Kind::Single, Command::ReleaseLock(ReleaseLock { key: lock(), owner: granted.owner }))
         }
         _ => {
             let acquire = AcquireLock { key: lock(), owner: number.to_string(), ttl_ms: LOCK_TTL_MS };
-            (Kind::Single, vec![Command::AcquireLock(acquire)])
+            (Kind::Single, Command::AcquireLock(acquire))
         }
     };
 
-    let validity_ms = random.random_bool(0.8).then(|| random.random_range(VALIDITY_MS_MIN..=VALIDITY_MS_MAX));
-    Request { number, kind, writes: writes(commands), fence, validity_ms, valid_until_ms: OnceLock::new() }
+    let validity_ms = validity_ms(random);
+    Request { number, kind, write: write(command), fence, validity_ms, valid_until_ms: OnceLock::new() }
+}
+
+/// Returns how long a request is valid, in ms, or `None` for a request that does not state that.
+pub(super) fn validity_ms(random: &mut StdRng) -> Option<u64> {
+    random.random_bool(0.8).then(|| random.random_range(VALIDITY_MS_MIN..=VALIDITY_MS_MAX))
 }
 
 /// Returns a request that states until when it is valid, and increments a counter in the slot of the key
@@ -85,7 +84,7 @@ pub(super) fn probe(number: usize, name: &str) -> Request {
     Request {
         number,
         kind: Kind::Single,
-        writes: writes(vec![increment_of(key(&format!("once-probe-{{{name}}}")))]),
+        write: write(increment_of(key(&format!("once-probe-{{{name}}}")))),
         fence: None,
         validity_ms: Some(VALIDITY_MS_MAX),
         valid_until_ms: OnceLock::new(),
@@ -115,13 +114,8 @@ fn transaction(random: &mut StdRng, flag: Key, number: usize) -> Command {
     }
 }
 
-fn writes(commands: Vec<Command>) -> Vec<Write> {
-    let mut writes: Vec<Write> = Vec::with_capacity(commands.len());
-    for command in commands {
-        let follows = writes.iter().rposition(|earlier| earlier.command.key() == command.key());
-        writes.push(Write { command, follows, results: Mutex::default() });
-    }
-    writes
+fn write(command: Command) -> Write {
+    Write { command, results: Mutex::default() }
 }
 
 fn lock() -> Key {

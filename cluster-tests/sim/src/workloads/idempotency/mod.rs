@@ -1,16 +1,20 @@
 //! A workload for idempotent writes (`docs/design/idempotency.md`). It sends several delayed copies of each
-//! request to different nodes, and pauses the coordinators of transactions between their steps.
+//! request to different nodes, and pauses the coordinators of transactions between their steps. Some callers
+//! hang up before their response, and some plans run `FLUSHALL` between the copies.
 //!
 //! [`checks`] compares the results of all copies with each other and with the final state. A request may
 //! state until when it is valid, and groups refuse copies that arrive later. After the faults, every node
 //! must accept new requests of that kind, whatever the wall clocks have done.
 
+mod batch;
 mod checks;
+mod flush;
 mod generator;
 mod request;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_primitives::key::Key;
 use quorate_state::command::Reply;
@@ -19,7 +23,9 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use self::batch::Batch;
 use self::checks::FinalState;
+use self::flush::Flushes;
 use self::generator::VALIDITY_MS_MAX;
 use self::request::{Kind, Request};
 use super::final_read::{READ_WITHIN_NS, read_keys};
@@ -35,6 +41,8 @@ use crate::world::seed::Seed;
 const REQUEST_INTERVAL_NS_MAX: u64 = 80 * MS;
 /// The most copies of one request.
 const COPIES_MAX: u64 = 5;
+/// The fraction of the copies whose caller hangs up.
+const CANCELLED_FRACTION: f64 = 0.2;
 /// Some copies stall between their acceptance and their proposal. This is how long such a stall may last
 /// beyond the time for which the request is valid, in ms.
 const STALL_MARGIN_MS_MAX: u64 = 1000;
@@ -44,6 +52,12 @@ const PAUSE_INTERVAL_NS_MAX: u64 = 3 * SECOND;
 const COMMIT_ROUNDS: u64 = 5;
 /// How long a node of the healed cluster may refuse new requests, in ns.
 const ACCEPTS_WITHIN_NS: u64 = 10 * SECOND;
+/// The time in which the records of all requests that state a validity expire and are removed, in ns.
+const RECORDS_EXPIRE_NS: u64 = VALIDITY_MS_MAX * MS + SECOND;
+/// How far the wall clocks are ahead in the final outage, in ms.
+const CLOCKS_AHEAD_MS: i64 = 86_400_000;
+/// How long the cluster may take to serve after an outage of all nodes, in ns.
+const RESTART_WITHIN_NS: u64 = 30 * SECOND;
 /// The most keys of one final read.
 const READ_KEYS_MAX: usize = 128;
 
@@ -53,11 +67,25 @@ pub(crate) struct IdempotencyWorkload {
     is_enabled: bool,
     /// All requests, by their number. Each running copy holds a reference.
     requests: Vec<Arc<Request>>,
+    /// All batches, by their number. Each running copy holds a reference.
+    batches: Vec<Arc<Batch>>,
     next_request_ns: u64,
-    /// The numbers of the requests of which a copy is due at each time, in ns.
-    delayed: BTreeMap<u64, Vec<usize>>,
+    /// The copies that are due at each time, in ns.
+    delayed: BTreeMap<u64, Vec<CopyOf>>,
+    flushes: Flushes,
+    /// The number of requests that were added before the last flush had finished.
+    flushed_requests: usize,
+    /// The number of batches that were added before the last flush had finished.
+    flushed_batches: usize,
     pause: Option<CoordinatorPause>,
     next_pause_ns: u64,
+}
+
+/// The request or batch, by its number, of which a copy is due.
+#[derive(Debug, Clone, Copy)]
+enum CopyOf {
+    Request(usize),
+    Batch(usize),
 }
 
 /// A pause of a node that has just received a transaction.
@@ -74,28 +102,38 @@ impl IdempotencyWorkload {
             random: seed.stream("idempotency"),
             is_enabled: plan.has_idempotent_requests,
             requests: Vec::new(),
+            batches: Vec::new(),
             next_request_ns: 0,
             delayed: BTreeMap::new(),
+            flushes: Flushes::default(),
+            flushed_requests: 0,
+            flushed_batches: 0,
             pause: None,
             next_pause_ns: 0,
         }
     }
 
-    /// Adds a request, and schedules its copies.
+    /// Adds a request or a batch, and schedules its copies.
     fn add_request(&mut self, now_ns: u64) {
-        let request = generator::request(&mut self.random, &self.requests);
-        let validity_ns = request.validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;
+        let (copy, validity_ms) = if self.random.random_bool(0.2) {
+            let number = self.batches.len();
+            self.batches.push(Arc::new(Batch::generate(&mut self.random, number)));
+            (CopyOf::Batch(number), self.batches[number].validity_ms)
+        } else {
+            let number = self.requests.len();
+            self.requests.push(Arc::new(generator::request(&mut self.random, &self.requests)));
+            (CopyOf::Request(number), self.requests[number].validity_ms)
+        };
+        let validity_ns = validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;
 
         // Copies of a request race with the original, find its idempotency record (its stored result), or
         // arrive when that record is about to expire or is gone.
-        self.delayed.entry(now_ns).or_default().push(request.number);
+        self.delayed.entry(now_ns).or_default().push(copy);
         for _ in 1..self.random.random_range(2..=COPIES_MAX) {
             let delay_ns_max = [10 * MS, validity_ns, 2 * validity_ns][self.random.random_range(0..3)];
             let due_ns = now_ns + self.random.random_range(0..=delay_ns_max);
-            self.delayed.entry(due_ns).or_default().push(request.number);
+            self.delayed.entry(due_ns).or_default().push(copy);
         }
-
-        self.requests.push(Arc::new(request));
     }
 
     /// Sends one copy of a request to a random node.
@@ -105,17 +143,34 @@ impl IdempotencyWorkload {
         let is_transaction = request.kind == Kind::Transaction;
 
         if let Some(validity_ms) = request.validity_ms
-            && request.kind != Kind::Batch
             && self.random.random_bool(0.2)
         {
             let stall_ms = self.random.random_range(validity_ms / 2..=validity_ms + STALL_MARGIN_MS_MAX);
             return machine.spawn(move |node| async move { request.send_stalled(&node, stall_ms).await });
         }
 
-        machine.spawn(move |node| async move { request.send(&node).await });
+        let patience = self.patience(&cluster.plan);
+        machine.spawn(move |node| async move { cancel_after(patience, request.send(&node)).await });
         if is_transaction {
             self.plan_pause(cluster, machine.number);
         }
+    }
+
+    /// Sends one copy of a batch to a random node.
+    fn send_batch_copy(&mut self, cluster: &Cluster, number: usize) {
+        let Some(&machine) = cluster.reachable().choose(&mut self.random) else { return };
+        let Some(http) = machine.http() else { return };
+
+        let batch = self.batches[number].clone();
+        let patience = self.patience(&cluster.plan);
+        machine.spawn(move |_| async move { cancel_after(patience, batch.send(&http)).await });
+    }
+
+    /// Returns the time after which the caller of a copy hangs up, or `None` if it waits for the response.
+    /// That time falls on a random step of a transaction.
+    fn patience(&mut self, plan: &Plan) -> Option<Duration> {
+        let hangs_up = self.random.random_bool(CANCELLED_FRACTION);
+        hangs_up.then(|| Duration::from_nanos(self.random.random_range(0..=commit_ns(plan))))
     }
 
     /// Plans to pause a node at a random step of the transaction that it has just received. The nemesis
@@ -129,8 +184,7 @@ impl IdempotencyWorkload {
             return;
         }
 
-        let round_ns = 2 * (plan.link.latency_ns + MS) + plan.link.jitter_ns + plan.sync_ns.1;
-        let from_ns = cluster.now_ns + MS + self.random.random_range(0..=COMMIT_ROUNDS * round_ns);
+        let from_ns = cluster.now_ns + MS + self.random.random_range(0..=commit_ns(plan));
         let until_ns = from_ns + self.random.random_range(MS..=plan.fault_duration_ns);
         self.pause = Some(CoordinatorPause { node, from_ns, until_ns });
         self.next_pause_ns = until_ns + self.random.random_range(0..=PAUSE_INTERVAL_NS_MAX);
@@ -153,9 +207,9 @@ impl IdempotencyWorkload {
 
     /// Reads every key that a request may have written.
     fn read_final_state(&self, sim: &mut Simulation) -> Result<FinalState, Violation> {
-        let mut unread: Vec<Key> = Vec::new();
-        for write in self.requests.iter().flat_map(|request| &request.writes) {
-            unread.extend(write.command.keys().cloned());
+        let mut unread: Vec<Key> = batch::logs().collect();
+        for request in &self.requests {
+            unread.extend(request.write.command.keys().cloned());
         }
         unread.sort_unstable();
         unread.dedup();
@@ -181,8 +235,31 @@ impl IdempotencyWorkload {
         Ok(state)
     }
 
+    /// Restarts the quiet cluster with wall clocks that are ahead, writes once, and restarts it with the
+    /// clocks corrected. Only the data group of that write then remembers the wrong time. During the random
+    /// faults this is rare, because the meta group usually logs an entry while the clocks are wrong.
+    fn write_once_with_clocks_ahead(&mut self, sim: &mut Simulation, node: u64) -> Result<(), Violation> {
+        sim.pass(RECORDS_EXPIRE_NS)?;
+
+        restart_all(sim, CLOCKS_AHEAD_MS)?;
+        self.check_accepts(sim, node, "ahead")?;
+
+        restart_all(sim, -CLOCKS_AHEAD_MS)?;
+        sim.pass(RECORDS_EXPIRE_NS)
+    }
+
+    /// Checks that every node executes new requests in every group.
+    fn check_all_accept(&mut self, sim: &mut Simulation) -> Result<(), Violation> {
+        for node in sim.cluster.numbers(|machine| machine.node().is_some()) {
+            for name in operation_generator::for_each_group(sim.cluster.plan.groups) {
+                self.check_accepts(sim, node, &name)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that a node executes a new request in the slot of the key `name`. The request is valid until
-    /// shortly after the node's cluster time, which is the replicated clock of the meta group.
+    /// shortly after the node's cluster time.
     fn check_accepts(&mut self, sim: &mut Simulation, node: u64, name: &str) -> Result<(), Violation> {
         let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS;
         loop {
@@ -197,7 +274,7 @@ impl IdempotencyWorkload {
             let until_ms = request.valid_until_ms.get();
             sim.cluster.trace.event(format!("node {node} ran a new request, valid until {until_ms:?}"));
 
-            let results = request.writes[0].results.lock().clone();
+            let results = request.write.results.lock().clone();
             if results.stored.iter().any(|written| matches!(written.reply, Reply::Written(_))) {
                 return Ok(());
             }
@@ -222,33 +299,69 @@ impl Workload for IdempotencyWorkload {
             self.add_request(cluster.now_ns);
         }
 
+        self.flushes.tick(cluster, &mut self.random);
+        if self.flushes.is_unfinished() {
+            (self.flushed_requests, self.flushed_batches) = (self.requests.len(), self.batches.len());
+        }
+
         while let Some(due) = self.delayed.first_entry()
             && *due.key() <= cluster.now_ns
         {
-            for number in due.remove() {
-                self.send_copy(cluster, number);
+            for copy in due.remove() {
+                match copy {
+                    CopyOf::Request(number) => self.send_copy(cluster, number),
+                    CopyOf::Batch(number) => self.send_batch_copy(cluster, number),
+                }
             }
         }
     }
 
     fn is_waiting(&self) -> bool {
-        self.pause.is_some() || self.requests.iter().any(|request| Arc::strong_count(request) > 1)
+        self.pause.is_some()
+            || self.requests.iter().any(|request| Arc::strong_count(request) > 1)
+            || self.batches.iter().any(|batch| Arc::strong_count(batch) > 1)
+            || self.flushes.is_running()
     }
 
-    fn check_final_state(&mut self, sim: &mut Simulation, _node: u64) -> Result<(), Violation> {
+    fn check_final_state(&mut self, sim: &mut Simulation, node: u64) -> Result<(), Violation> {
         if !self.is_enabled {
             return Ok(());
         }
 
         let state = self.read_final_state(sim)?;
         sim.cluster.trace.event(checks::summary(&self.requests));
-        checks::check(&self.requests, &state).map_err(|detail| Violation::new("idempotency", detail))?;
+        sim.cluster.trace.event(batch::summary(&self.batches));
+        checks::check(&self.requests, self.flushed_requests, &state)
+            .map_err(|detail| Violation::new("idempotency", detail))?;
+        batch::check(&self.batches, self.flushed_batches, &state)
+            .map_err(|detail| Violation::new("idempotency", detail))?;
 
-        for node in sim.cluster.numbers(|machine| machine.node().is_some()) {
-            for name in operation_generator::for_each_group(sim.cluster.plan.groups) {
-                self.check_accepts(sim, node, &name)?;
-            }
+        self.check_all_accept(sim)?;
+        if sim.cluster.plan.faults.contains(&Fault::WrongClockOutage) {
+            self.write_once_with_clocks_ahead(sim, node)?;
+            self.check_all_accept(sim)?;
         }
         Ok(())
+    }
+}
+
+/// Restarts all nodes with their wall clocks set ahead by `step_ms`, and waits until they serve.
+fn restart_all(sim: &mut Simulation, step_ms: i64) -> Result<(), Violation> {
+    sim.nemesis.restart_all_with_clock_step(&mut sim.cluster, step_ms);
+    sim.nemesis.heal(&mut sim.cluster);
+    sim.until("all nodes serve after an outage", RESTART_WITHIN_NS, |cluster| cluster.all_ready())
+}
+
+/// Returns about how long a coordinator needs for a transaction, in ns.
+fn commit_ns(plan: &Plan) -> u64 {
+    COMMIT_ROUNDS * (2 * (plan.link.latency_ns + MS) + plan.link.jitter_ns + plan.sync_ns.1)
+}
+
+/// Runs a copy, and drops it once the caller's `patience` has ended, as the server does when a connection
+/// closes.
+async fn cancel_after(patience: Option<Duration>, copy: impl Future<Output = ()>) {
+    match patience {
+        Some(patience) => tokio::time::timeout(patience, copy).await.unwrap_or_default(),
+        None => copy.await,
     }
 }

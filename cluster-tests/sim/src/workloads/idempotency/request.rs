@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, Outcome, Result};
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
-use quorate_node::{Acknowledge, Fence, IdempotentBatch, WriteOk};
+use quorate_node::{Acknowledge, Fence, WriteOk};
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{Command, Guarded, LockValue, Rejection, Reply};
 use tokio::time::{Instant, sleep};
 
 /// The timeout of one copy.
-const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a copy waits for a busy lock.
 const LOCK_WAIT: Duration = Duration::from_millis(150);
 
@@ -28,8 +28,6 @@ pub(super) enum Kind {
     Single,
     /// One command on several keys, which are usually in several groups.
     Transaction,
-    /// Several commands, each of which has its own idempotency record.
-    Batch,
 }
 
 /// What all copies of a request have in common.
@@ -38,23 +36,20 @@ pub(super) struct Request {
     /// The number of the request, which is also its idempotency key.
     pub(super) number: usize,
     pub(super) kind: Kind,
-    /// The writes. Only a batch has more than one.
-    pub(super) writes: Vec<Write>,
+    pub(super) write: Write,
     /// The lock and fencing token under which the request writes, if any.
     pub(super) fence: Option<Fence>,
     /// How long the request is valid, in ms, or `None` if it does not state that. Later copies are refused.
     pub(super) validity_ms: Option<u64>,
     /// The end of the validity that all copies state, in ms. The first node that runs a copy computes it
-    /// from its cluster time, which is the replicated clock of the meta group.
+    /// from its cluster time.
     pub(super) valid_until_ms: OnceLock<u64>,
 }
 
-/// A command that has an idempotency record of its own.
+/// The command of a request, and the results of its copies.
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) command: Command,
-    /// The index of the batch's previous write to the same key.
-    pub(super) follows: Option<usize>,
     pub(super) results: Mutex<Results>,
 }
 
@@ -76,27 +71,10 @@ impl Request {
         let Some(key) = self.begin_copy(node) else { return };
         let deadline = Instant::now() + COPY_TIMEOUT;
 
-        if self.kind == Kind::Batch {
-            let mut operations = Vec::with_capacity(self.writes.len());
-            for (position, write) in self.writes.iter().enumerate() {
-                let mut request = key.request(scope_of(&write.command, Some(position)), b"");
-                request.follows =
-                    write.follows.map(|earlier| key.record_key(scope_of(&write.command, Some(earlier))));
-                operations.push((write.command.clone(), request));
-            }
-
-            let results =
-                IdempotentBatch::admit(node, [].into_iter(), None, deadline).write(operations).await;
-            for (write, result) in self.writes.iter().zip(results) {
-                write.record(result);
-            }
-            return;
-        }
-
-        let write = &self.writes[0];
+        let write = &self.write;
         let copy = quorate_node::Write {
             fence: self.fence.clone().map(Box::new),
-            idempotency: Some(key.request(scope_of(&write.command, None), b"")),
+            idempotency: Some(key.request(scope_of(&write.command), b"")),
             ..write.command.clone().into()
         };
         write.record(match write.command {
@@ -106,10 +84,9 @@ impl Request {
     }
 
     /// Like [`Self::send`], but the node waits for `stall_ms` between accepting the copy and proposing it.
-    /// The request must not be a batch.
     pub(super) async fn send_stalled(&self, node: &ClusterNode, stall_ms: u64) {
         let Some(key) = self.begin_copy(node) else { return };
-        self.writes[0].record(self.write_stalled(node, &key, stall_ms).await);
+        self.write.record(self.write_stalled(node, &key, stall_ms).await);
     }
 
     /// Performs the steps of `Node::write` one by one, and sleeps between them. Computation
@@ -120,8 +97,8 @@ impl Request {
         key: &IdempotencyKey,
         stall_ms: u64,
     ) -> Result<WriteOk> {
-        let command = self.writes[0].command.clone();
-        let request = key.request(scope_of(&command, None), b"");
+        let command = self.write.command.clone();
+        let request = key.request(scope_of(&command), b"");
         let mut command =
             Command::Guarded(Guarded::new(command, self.fence.clone().map(Box::new), Some(request)));
         node.set_record_terms(&mut command)?;
@@ -143,9 +120,7 @@ impl Request {
             self.valid_until_ms.set(node.cluster_clock().now()?.plus_ms(validity_ms).as_ms()).ok()?;
         }
 
-        for write in &self.writes {
-            write.results.lock().possible_executions += 1;
-        }
+        self.write.results.lock().possible_executions += 1;
 
         let name = format!("request-{}", self.number).into_bytes();
         let valid_until_ms = self.valid_until_ms.get().copied();
@@ -158,7 +133,7 @@ impl Request {
 
     /// Returns the lock that the request has acquired, according to its first stored result.
     pub(super) fn granted_lock(&self) -> Option<LockValue> {
-        let write = &self.writes[0];
+        let write = &self.write;
         match (&write.command, &write.results.lock().stored.first()?.reply) {
             (Command::AcquireLock(_), Reply::Written(written)) => {
                 LockValue::parse(written.value.as_ref()?).ok()
@@ -185,8 +160,9 @@ impl Write {
     }
 }
 
-fn scope_of(command: &Command, position: Option<usize>) -> RecordScope<'_> {
-    RecordScope { namespace: "default", first_key: command.key().expect("every request has a key"), position }
+fn scope_of(command: &Command) -> RecordScope<'_> {
+    let first_key = command.key().expect("every request has a key");
+    RecordScope { namespace: "default", first_key, position: None }
 }
 
 /// Returns whether a reply refuses only one copy, so that it need not be stored.
