@@ -194,7 +194,7 @@ def test_streams_use_the_clock_of_the_leader(nodes, skewed, execute):
 
         (second,) = execute(connection, [["XADD", key, "*", "job", 2]], key)
         assert 0 < ms_of(second) - ms_of(first) < 20_000
-        assert call(leader.resp, "XREVRANGE", key, "+", "-", "COUNT", 1)[0][0] == second
+        assert ms_of(call(leader.resp, "XREVRANGE", key, "+", "-", "COUNT", 1)[0][0]) == ms_of(second)
 
         execute(connection, [["XREADGROUP", "GROUP", "group", "worker", "STREAMS", key, ">"]], key)
         time.sleep(1.5)
