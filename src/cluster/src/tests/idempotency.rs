@@ -39,7 +39,7 @@ pub(super) async fn write_keyed(
     command: Command,
 ) -> Result<WriteOk> {
     let scope = RecordScope { namespace: "default", first_key: command.key().unwrap(), position: None };
-    let idempotency = Some(key.request(scope, &encode_commands([&command].into_iter())));
+    let idempotency = Some(key.request(scope, &encode_commands([&command])));
     node.write(Write { idempotency, ..command.into() }, within(LONG)).await
 }
 
