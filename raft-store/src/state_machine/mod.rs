@@ -110,7 +110,9 @@ pub trait ApplyObserver: Send + Sync {
 }
 
 fn collect_read_keys(command: &Command, keys: &mut Vec<Key>) {
-    if let Command::Get(get) = command {
+    if let Command::Get(get) = command
+        && get.part.is_use()
+    {
         keys.push(get.key.clone());
     }
     for nested in command.nested() {

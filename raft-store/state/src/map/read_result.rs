@@ -53,6 +53,13 @@ pub enum ValuePart {
 }
 
 impl ValuePart {
+    /// Returns whether a read of this part counts as a use of the key, for eviction and for the statistics.
+    /// As in Redis, `EXISTS`, `TTL`, `TYPE` and `MEMORY USAGE` do not, so an audit makes no key hot.
+    #[inline]
+    pub fn is_use(&self) -> bool {
+        !matches!(self, Self::Metadata | Self::UnixTime | Self::Preview)
+    }
+
     /// Returns the part to read when the leader's wall clock shows `wall_ms`.
     #[inline]
     pub(crate) fn at_unix_time(&self, wall_ms: UnixTime) -> Cow<'_, Self> {

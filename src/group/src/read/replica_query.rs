@@ -344,7 +344,7 @@ impl Reads {
     }
 
     /// Reads keys, and records the hits in the key statistics and, for eviction, in the access frequencies.
-    /// A preview, as the web console shows it, is not recorded.
+    /// Only a read that [is a use](ValuePart::is_use) is recorded.
     #[inline]
     fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&mut Lookup) -> bool) {
         self.lookups.fetch_add(reads.len() as u64, Ordering::Relaxed);
@@ -353,12 +353,9 @@ impl Reads {
         let now_s = stats.now_s();
         let clock = || self.leadership.now_ms();
         map.get_many(reads, READ_RESPONSE_BYTES_MAX, clock, |read, found, position| {
-            if matches!(found, Lookup::Hit(_)) && !matches!(read.part(), ValuePart::Preview) {
+            if matches!(found, Lookup::Hit(_)) && read.part().is_use() {
                 recorder.record(read.key().namespace(), position, map.version());
-                // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
-                if !matches!(read.part(), ValuePart::Metadata | ValuePart::UnixTime) {
-                    stats.record_read(position, now_s);
-                }
+                stats.record_read(position, now_s);
             }
             #[cfg(feature = "mutants")]
             let found = &mut crate::mutants::by_own_clock(found.clone());

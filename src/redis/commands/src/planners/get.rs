@@ -62,7 +62,9 @@ fn strlen(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let plan =
         read_one(key(context, name)?, |entry| Value::count(entry.map_or(0, |entry| entry.len as usize)));
-    Ok(plan.with_part(ValuePart::Metadata))
+
+    // As in Redis, this is a use of the key, which a read of the metadata alone is not.
+    Ok(plan.with_part(ValuePart::UpTo(0)))
 }
 
 /// Plans `GETRANGE`, and `SUBSTR`, which was its name until Redis 2.0.

@@ -82,11 +82,12 @@ fn multi_key_deletes_and_reads_are_planned_per_key() {
 fn reads_fetch_only_what_the_reply_needs() {
     let requested =
         |line| if let Plan::Read { reads, .. } = plan(line) { reads[0].1.clone() } else { panic!("{line}") };
-    for line in ["EXISTS a", "TTL a", "PTTL a", "TYPE a", "STRLEN a"] {
+    for line in ["EXISTS a", "TTL a", "PTTL a", "TYPE a"] {
         assert_eq!(requested(line), ValuePart::Metadata, "{line}");
     }
     assert_eq!(requested("EXPIRETIME a"), ValuePart::UnixTime);
     assert_eq!(requested("TOUCH a"), ValuePart::UpTo(0));
+    assert_eq!(requested("STRLEN a"), ValuePart::UpTo(0));
     assert_eq!(requested("GETRANGE a 1 -2"), ValuePart::Range(IndexRange { start: 1, end: -2 }));
     assert_eq!(requested("GET a"), ValuePart::Full);
 }
