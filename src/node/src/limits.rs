@@ -34,11 +34,15 @@ pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
 pub const FAIL_OPEN_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
-/// Longest key that read-through fetches, in bytes. Servers reject longer URLs, which would open the circuit
-/// breaker.
+/// Longest key that read-through fetches, in bytes. Servers reject longer URLs.
 pub const LOADED_KEY_BYTES_MAX: usize = 2048;
-/// Number of consecutive failures after which an origin's circuit breaker opens.
+/// Number of different keys whose fetches must fail in a row to open an origin's circuit breaker. A single
+/// key backs off after as many failures.
 pub const ORIGIN_FAILURES_MAX: u32 = 5;
+/// Maximum number of failing keys that a node remembers for one origin.
+pub const ORIGIN_FAILING_KEYS_MAX: usize = 1024;
+/// The TTL of a loaded key that would otherwise have none, and so could never be evicted, in ms.
+pub const LOADED_TTL_MS: u64 = 3_600_000;
 /// Initial time for which an origin's circuit breaker stays open. It doubles with each further failure.
 pub const ORIGIN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// Maximum time for which an origin's circuit breaker stays open.

@@ -59,7 +59,7 @@ impl Origin {
         self.fetches.fetch_add(1, SeqCst);
         let (status, body) = match path {
             "/none" => ("404 Not Found", String::new()),
-            "/broken" => ("500 Internal Server Error", String::new()),
+            _ if path.starts_with("/broken") => ("500 Internal Server Error", String::new()),
             "/garbage" => return b"\0\0 what?".to_vec(),
             "/huge" => ("200 OK", "x".repeat(3 << 20)),
             "/slow" => {
@@ -71,7 +71,8 @@ impl Origin {
                 ("200 OK", self.value.load(SeqCst).to_string())
             }
         };
-        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncache-control: max-age=60\r\n");
+        let max_age = if path == "/brief" { 6 } else { 60 };
+        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncache-control: max-age={max_age}\r\n");
         format!("{head}content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
     }
 }
@@ -99,7 +100,6 @@ async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
 async fn a_namespace_fetches_each_missing_key_once() {
     let (origin, settings) = Origin::start().await;
 
-    // The origin's values live for 60 s, so a refresh is due after one second.
     let (cluster, namespace) = loading(LoaderSettings { refresh_ms: Some(59_000), ..settings }).await;
     let readers = (0..100).map(|reader| load(cluster.at(reader % 3 + 1), namespace, "a"));
     let fetched = join_all(readers).await.into_iter().map(Result::unwrap).filter(|fetched| *fetched).count();
@@ -110,16 +110,15 @@ async fn a_namespace_fetches_each_missing_key_once() {
         assert!(load(cluster.at(node), namespace, "none").await.is_ok());
     }
     assert_eq!(origin.fetches.load(SeqCst), 2);
-    // After one second the value is refreshed in the background.
+
+    // This value lives for 6 s, so it is refreshed in the background after 3 s, and no read misses it.
     let before = Instant::now();
-    let again = async || {
-        while origin.fetches.load(SeqCst) == 2 {
-            assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    again().await;
-    assert!(before.elapsed() < LONG);
+    assert_eq!(load(cluster.at(1), namespace, "brief").await, Ok(true));
+    while origin.fetches.load(SeqCst) == 3 {
+        assert_eq!(load(cluster.at(1), namespace, "brief").await, Ok(false));
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(before.elapsed() > Duration::from_millis(2_900));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -171,9 +170,19 @@ async fn failing_origin_opens_the_circuit_breaker() {
         assert_eq!(failed.kind, ErrorKind::OriginFailed, "{name}: {failed}");
     }
 
-    // Fail until the circuit breaker opens, which an error with a retry delay shows.
-    while load(cluster.at(1), namespace, "broken").await.unwrap_err().retry_after_ms.is_none() {}
-    assert!(origin.fetches.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
+    // Fail until the circuit breaker opens, which an error with a retry delay shows. The value that is too
+    // large was the only fetch that does not count.
+    for number in 0.. {
+        if load(cluster.at(1), namespace, &format!("broken{number}"))
+            .await
+            .unwrap_err()
+            .retry_after_ms
+            .is_some()
+        {
+            break;
+        }
+    }
+    assert!(origin.fetches.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 2);
     // Other nodes have their own circuit breakers. An open one affects neither a cached key nor a namespace
     // without a loader.
     assert_eq!(load(cluster.at(2), namespace, "a").await, Ok(true));

@@ -241,8 +241,8 @@ pub struct LoaderSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub absent_ttl_ms: Option<u64>,
-    /// Refresh-ahead window: a value is fetched again when its remaining TTL is below this, in ms. Readers
-    /// get the old value meanwhile, even if the refresh fails.
+    /// Refresh-ahead window: a value is fetched again when its remaining TTL is below this, in ms, but not
+    /// in the first half of its life. Readers get the old value meanwhile, even if the refresh fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub refresh_ms: Option<u64>,
@@ -369,6 +369,11 @@ impl NamespaceSettings {
         let jitter_percent = ttl_jitter_percent.unwrap_or(0) as u8;
         let policy = TtlPolicy { default_ms, max_ms, jitter_percent };
         (policy != TtlPolicy::default()).then_some(policy)
+    }
+
+    /// Returns whether a key that is written without a TTL gets one.
+    pub fn expires_by_default(&self) -> bool {
+        self.default_ttl_ms.or(self.ttl_max_ms).is_some()
     }
 
     /// Returns the numeric settings, in the order of [`NUMERIC_LIMITS`].

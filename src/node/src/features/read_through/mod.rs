@@ -24,17 +24,19 @@ use futures_util::future::{BoxFuture, join_all};
 use origin::{Fetcher, OriginError, OriginResponse};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::namespace::LoaderSettings;
+use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::time::GroupTime;
-use quorate_state::command::{Condition, Content, Reply, Set, Tags};
-use quorate_state::map::{Entry, ValuePart};
+use quorate_state::command::{Condition, Content, Expiry, Reply, Set, Tags};
+use quorate_state::map::{Entry, Position, ValuePart};
 use quorate_telemetry::metrics::Scrape;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
+use crate::limits::{
+    CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, LOADED_TTL_MS, READ_BATCH_BYTES_MAX,
+};
 use crate::metadata::ClusterMetadata;
 use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, WriteOk};
 
@@ -109,10 +111,15 @@ struct Loader {
 }
 
 impl Loader {
-    fn check_breaker(&self) -> Result<()> {
-        let Some(open_for) = self.breaker.lock().open_for(Instant::now()) else { return Ok(()) };
-        let refused = failed("the origin failed repeatedly and its circuit breaker is open");
-        Err(refused.retry_after_ms(open_for.as_millis() as u64 + 1))
+    fn check_breaker(&self, key: &Key) -> Result<()> {
+        let breaker = self.breaker.lock();
+        let now = Instant::now();
+        let (wait, why) = match (breaker.open_for(now), breaker.key_backoff(Position::of(key), now)) {
+            (None, None) => return Ok(()),
+            (Some(wait), _) => (wait, "the origin failed repeatedly and its circuit breaker is open"),
+            (None, Some(wait)) => (wait, "the origin failed repeatedly for this key, which is backing off"),
+        };
+        Err(failed(why).retry_after_ms(wait.as_millis() as u64 + 1))
     }
 
     /// Returns whether a reader that got this error from the cache is served by the origin instead.
@@ -217,7 +224,7 @@ impl ReadThrough<'_> {
         let loader = self.loaders.with(key.namespace(), settings);
         match self.load_into_cache(loader.clone(), key, deadline).await {
             Err(error) if loader.bypasses(&error) => {
-                loader.check_breaker()?;
+                loader.check_breaker(key)?;
                 Ok(LoadedKey::Bypassed(self.fetch(&loader, key).await?.value))
             }
             loaded => loaded,
@@ -228,16 +235,16 @@ impl ReadThrough<'_> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
         let read_by =
             if loader.settings.fail_open { deadline.min(Instant::now() + FAIL_OPEN_AFTER) } else { deadline };
-        let mut first_read = Some(self.node.read(read, read_by).await?);
+        let found = self.node.read(read, read_by).await?;
 
-        if let Err(refused) = loader.check_breaker() {
-            let is_there = first_read.is_some_and(|found| found.entry.is_some());
-            return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
+        if let Err(refused) = loader.check_breaker(key) {
+            return if found.entry.is_some() { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
 
         let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
-        let refresh = loader.settings.refresh();
+        let refresh = loader.settings.refresh().min(half_life(&found));
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
+        let mut first_read = Some(found);
 
         // With this node's id as the owner, waiting readers can revoke the lease if this node fails.
         let owner = self.node.id().to_string();
@@ -291,7 +298,7 @@ impl ReadThrough<'_> {
         let Loaders { fetcher, fetch_counts: ended, .. } = self.loaders;
         let until = Instant::now() + loader.settings.timeout();
         let fetched = async {
-            let _permit = loader.permits.acquire().await.map_err(OriginError::other)?;
+            let _permit = loader.permits.acquire().await.map_err(OriginError::invalid)?;
             fetcher.fetch(&loader.settings, key, self.node.config().value_max).await
         };
         let fetched = timeout_at(until, fetched).await.unwrap_or(Err(OriginError::TimedOut));
@@ -301,8 +308,26 @@ impl ReadThrough<'_> {
             Err(_) => 2,
         };
         ended[result].fetch_add(1, Relaxed);
-        loader.breaker.lock().record(fetched.is_ok(), Instant::now());
+
+        match &fetched {
+            Ok(_) => loader.breaker.lock().record_success(Position::of(key)),
+            Err(error) => {
+                loader.breaker.lock().record_failure(Position::of(key), error.fault(), Instant::now())
+            }
+        }
         fetched.map_err(|error| failed(&error.to_string()))
+    }
+
+    /// Returns the expiry of a value whose origin states no freshness. A loaded key can always be fetched
+    /// again, so it must not become one that the namespace's policy cannot evict.
+    fn default_expiry(&self, namespace: NamespaceId) -> Expiry {
+        let needs_ttl = self.node.inner.requests.router.metadata().is_some_and(|metadata| {
+            let policy = metadata.eviction_of(namespace);
+            let expires =
+                metadata.settings.get(&namespace).is_some_and(NamespaceSettings::expires_by_default);
+            policy.can_evict(true) && !policy.can_evict(expires)
+        });
+        if needs_ttl { Expiry::JitteredMs(LOADED_TTL_MS) } else { Expiry::Default }
     }
 
     /// Fetches a key under a fill lease, and caches the response if the origin allows it. Renewing the
@@ -323,6 +348,8 @@ impl ReadThrough<'_> {
         let written = match (value.clone(), expiry) {
             (_, None) => leases.write_uncacheable(key, token, deadline).await,
             (Some((value, content)), Some(expiry)) => {
+                let expiry =
+                    if expiry == Expiry::Default { self.default_expiry(key.namespace()) } else { expiry };
                 let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
                 leases.write_filled(set, token, deadline).await
             }
@@ -352,6 +379,14 @@ impl ReadThrough<'_> {
             _ => Ok(LoadedKey::Stored),
         }
     }
+}
+
+/// Returns half of the life of the value that a read has found, from its write to its expiry. A longer window
+/// for refreshes would let every read of a short-lived value fetch it again. After a miss the result is zero,
+/// because any value that the reader finds later is new.
+fn half_life(found: &ReadOk) -> Duration {
+    let life_ms = found.entry.as_ref().and_then(|entry| Some(entry.expiry_time?.ms_since(entry.modified_ms)));
+    Duration::from_millis(life_ms.unwrap_or(0) / 2)
 }
 
 fn failed(why: &str) -> Error {
