@@ -24,6 +24,18 @@ pub const EVICTION_SAMPLE: usize = 64;
 /// proportional to this number. With 4, the hit ratio of S3-FIFO drops by over half a percentage point when
 /// many keys are evicted at once.
 pub const EVICTION_SAMPLE_PER_KEY: usize = 5;
+/// Maximum number of samples taken to find one whose keys have at least half of the mean size.
+pub const EVICTION_SAMPLE_ATTEMPTS: usize = 4;
+/// At most the sample divided by this number is evicted. If the victims are smaller than expected, the rest
+/// of the excess gets another sample, instead of taking the hot keys of this one.
+pub const EVICTED_SAMPLE_DIVISOR: usize = 5;
+/// A group's eviction floor (`GroupQuotas::floor_bytes`) is its share of memory divided by this number.
+/// The floors of a node's groups then fit into the part of its limit that their shares leave free.
+pub const EVICTION_FLOOR_DIVISOR: u64 = 32;
+/// A quota counts as full, for reports, from this percentage on.
+pub const FULL_QUOTA_PERCENT: u64 = 95;
+/// A full quota is reported if less than this percentage of its usage can be evicted.
+pub const EVICTABLE_PERCENT_MIN: u64 = 10;
 /// Minimum number of lookups through the expiry index before a search for evictable keys ends with too few.
 pub const EVICTION_PROBES_MIN: usize = 1024;
 /// Number of adjacent keys sampled from each random position.
@@ -64,8 +76,8 @@ pub const WAKEUPS_IN_ORDER_MAX: usize = 8;
 pub const FREQUENCY_KEYS_MIN: usize = 4096;
 /// A group tracks access frequencies while its free capacity is less than its quota divided by this number.
 pub const FREQUENCY_TRACKING_DIVISOR: u64 = 4;
-/// S3-FIFO evicts from the small queue first while it has more than the key count divided by this number.
-pub const SMALL_QUEUE_DIVISOR: usize = 10;
+/// S3-FIFO evicts from the small queue first while it has more than the bytes divided by this number.
+pub const SMALL_QUEUE_DIVISOR: u64 = 10;
 /// Keys that are probably clients' distributed locks are exempt from eviction while they use at most the
 /// total bytes divided by this number.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;

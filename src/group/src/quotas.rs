@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_state::command::decode_commands;
 use tokio::time::Instant;
 
-use crate::eviction::{FrequencyChunk, HotKeys, MemoryShare, ReadReport, SweepStep};
+use crate::eviction::{FrequencyChunk, FullQuota, HotKeys, MemoryShare, QuotaRefusal, ReadReport, SweepStep};
 use crate::leadership::Leadership;
 use crate::propose::{Batch, Batcher};
 
@@ -161,14 +161,23 @@ impl ReplicaQuotas {
         has_grown
     }
 
-    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot
-    /// evict.
-    pub fn refusal(&self, batch: &Batch) -> Option<String> {
+    /// Returns the quotas that are full, and of which little can be evicted.
+    pub fn full_quotas(&self) -> Vec<FullQuota> {
+        self.leadership.applied.evictor.full_quotas(&self.leadership.map.read())
+    }
+
+    /// Returns the reason to refuse a batch because of a quota, if there is one.
+    pub fn refusal(&self, batch: &Batch) -> Option<QuotaRefusal> {
         let evictor = &self.leadership.applied.evictor;
-        if !evictor.has_full_namespace() {
+        let has_full_namespace = evictor.has_full_namespace();
+        if !has_full_namespace && !evictor.checks_size_of(batch.commands.len()) {
             return None;
         }
+
         let commands = decode_commands(batch.commands.clone(), batch.count as usize).ok()?;
-        evictor.refusal(&self.leadership.map.read(), &commands)
+        let map = self.leadership.map.read();
+        let full = has_full_namespace.then(|| evictor.refusal(&map, &commands)).flatten();
+        full.map(QuotaRefusal::Full)
+            .or_else(|| evictor.size_refusal(&map, &commands).map(QuotaRefusal::TooLarge))
     }
 }

@@ -84,7 +84,7 @@ impl<'a> MemoryShares<'a> {
         let slots = *self.slots.get(&group)?;
         let nodes = self.metadata.groups.get(&group)?.iter().filter_map(|node| self.nodes.get(node));
         let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
-        Some(MemoryShare { slots, bytes_max })
+        Some(MemoryShare { slots, bytes_max, share_bytes: bytes_max })
     }
 }
 
@@ -107,13 +107,13 @@ fn adjust_to_usage(groups: &[(u64, u64)]) -> Vec<u64> {
     groups.iter().map(quota).collect()
 }
 
-/// Returns a group's share of memory in bytes, given the memory limits of the nodes.
+/// Returns a group's share of memory, given the memory limits of the nodes.
 pub(crate) fn group_quota(
     metadata: &ClusterMetadata,
     memory_max: &BTreeMap<NodeId, u64>,
     group: GroupId,
-) -> Option<u64> {
-    Some(MemoryShares::of(metadata, memory_max).quotas_of(group)?.bytes_max)
+) -> Option<MemoryShare> {
+    MemoryShares::of(metadata, memory_max).quotas_of(group)
 }
 
 /// Returns the memory available for keys under a node's memory limit, after subtracting the log and the

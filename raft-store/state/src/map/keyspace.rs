@@ -279,6 +279,11 @@ impl Keyspace {
         usage.all() - internal.map(|(_, usage)| usage).sum()
     }
 
+    /// Iterates over the namespaces that have entries, including the internal ones.
+    pub fn usage_by_namespace(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
+        self.slots.usage().iter()
+    }
+
     /// Returns the usage of a namespace.
     pub fn namespace_usage(&self, namespace: NamespaceId) -> Usage {
         self.slots.usage().of(namespace)

@@ -30,6 +30,8 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
+    /// The bytes used by those entries.
+    pub expiring_bytes: u64,
     /// The sum of the entries' expiry times.
     pub expiry_time_sum_ms: u128,
 }
@@ -38,7 +40,8 @@ impl Usage {
     fn one(EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
         let expiry_time_sum_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()));
         let lock_bytes = if is_lock { bytes } else { 0 };
-        Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), expiry_time_sum_ms }
+        let expiring = u64::from(expiry_time.is_some());
+        Self { keys: 1, bytes, lock_bytes, expiring, expiring_bytes: expiring * bytes, expiry_time_sum_ms }
     }
 }
 
@@ -51,6 +54,7 @@ impl Add for Usage {
             bytes: self.bytes + other.bytes,
             lock_bytes: self.lock_bytes + other.lock_bytes,
             expiring: self.expiring + other.expiring,
+            expiring_bytes: self.expiring_bytes + other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms + other.expiry_time_sum_ms,
         }
     }
@@ -65,6 +69,7 @@ impl Sub for Usage {
             bytes: self.bytes - other.bytes,
             lock_bytes: self.lock_bytes - other.lock_bytes,
             expiring: self.expiring - other.expiring,
+            expiring_bytes: self.expiring_bytes - other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms - other.expiry_time_sum_ms,
         }
     }
@@ -244,6 +249,7 @@ mod tests {
             bytes: 10 * keys,
             lock_bytes,
             expiring,
+            expiring_bytes: 10 * expiring,
             expiry_time_sum_ms,
         };
         let expected = [count(2, 0, 1, 3), count(2, 20, 2, 9), count(0, 0, 0, 0), count(1, 0, 0, 0)];

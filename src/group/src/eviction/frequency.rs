@@ -1,6 +1,6 @@
 //! The access frequency table, from which the eviction policies learn how often and how recently a key was
 //! read. It is separate from the map, so reads do not modify the map, and it is not part of the replicated
-//! state. Replicas exchange chunks of it, so that a new leader knows which keys are hot.
+//! state. Replicas exchange chunks of it, so that a new leader knows many of the hot keys.
 //!
 //! The table is lossy: a key's hash selects a bucket of cells, and a full bucket drops its least recently
 //! used key. A key that is not in the table counts as unread since it was written. Each cell has 64 bits:

@@ -8,8 +8,10 @@
 //!
 //! Within its quotas, a group pays only for that comparison; access frequencies are tracked only once it
 //! gets close to them. This module also evicts idle keys (`idle`), garbage-collects invalidated ones
-//! (`invalidation_gc`), and refuses writes to full namespaces that cannot evict (`refusal`).
+//! (`invalidation_gc`), counts what may be evicted (`evictable`), and refuses writes that it could not keep
+//! (`refusal`).
 
+mod evictable;
 mod frequency;
 mod idle;
 mod invalidation_gc;
@@ -22,8 +24,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+pub use evictable::FullQuota;
 pub use frequency::FrequencyChunk;
 use frequency::FrequencyTable;
 pub(crate) use frequency::mix;
@@ -39,11 +42,12 @@ use quorate_primitives::slot::SLOTS;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Evict};
 use quorate_state::map::{EvictionCandidate, NamespaceTable, Position, TtlMap, Usage};
+pub use refusal::QuotaRefusal;
 use tokio::time::Instant;
 
 use crate::limits::{
-    EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_SAMPLE, EVICTION_SAMPLE_PER_KEY,
-    FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, UNREPORTED_READS_MAX,
+    EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_FLOOR_DIVISOR, EVICTION_SAMPLE,
+    EVICTION_SAMPLE_PER_KEY, FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, UNREPORTED_READS_MAX,
 };
 
 /// A group's share of the memory of its nodes.
@@ -53,10 +57,13 @@ pub struct MemoryShare {
     pub slots: u64,
     /// The maximum total size of all keys, in bytes.
     pub bytes_max: u64,
+    /// The part of its nodes' memory that is proportional to the group's slots, in bytes. `bytes_max` is
+    /// higher while the group borrows memory, and lower while other groups cannot evict down to their shares.
+    pub share_bytes: u64,
 }
 
 impl MemoryShare {
-    const UNLIMITED: Self = Self { slots: SLOTS as u64, bytes_max: u64::MAX };
+    const UNLIMITED: Self = Self { slots: SLOTS as u64, bytes_max: u64::MAX, share_bytes: u64::MAX };
 }
 
 /// A group's share of memory, and the quotas and eviction policies of the namespaces in its map.
@@ -66,6 +73,8 @@ struct GroupQuotas {
     slots: u64,
     /// The maximum total size of all keys, in bytes.
     bytes_max: u64,
+    /// See [`MemoryShare::share_bytes`].
+    share_bytes: u64,
     /// The namespace epoch, which counts the changes to namespaces, from which the following fields were
     /// derived.
     namespace_epoch: u64,
@@ -114,6 +123,7 @@ impl Default for GroupQuotas {
         Self {
             slots: MemoryShare::UNLIMITED.slots,
             bytes_max: MemoryShare::UNLIMITED.bytes_max,
+            share_bytes: MemoryShare::UNLIMITED.share_bytes,
             namespace_epoch: 0,
             eviction: EvictionPolicy::None,
             namespaces: BTreeMap::new(),
@@ -200,7 +210,9 @@ impl GroupQuotas {
             let own = own.share(self.slots);
             is_near(count.keys, own.keys_max) || is_near(count.bytes, own.bytes_max)
         };
-        is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
+
+        // Borrowed memory can be taken back at any moment, and the eviction that follows needs the reads too.
+        is_near(map.bytes(), self.bytes_max.min(self.share_bytes)) || self.namespaces.iter().any(is_own_near)
     }
 
     /// Returns the number of slots by which the quotas are scaled. The slot table lags behind a migration,
@@ -210,16 +222,36 @@ impl GroupQuotas {
         self.slots.max(map.stored_slot_count() as u64)
     }
 
-    /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota (listed under `None`),
-    /// and by how much each namespace exceeds its own. Omits the quotas that eviction certainly cannot
-    /// meet.
+    /// Returns the group's *eviction floor*: the bytes of evictable keys that it keeps even above its quota.
+    /// Without it, a group whose other keys fill its share would evict each new key right after acknowledging
+    /// it.
+    fn floor_bytes(&self) -> u64 {
+        self.share_bytes / EVICTION_FLOOR_DIVISOR
+    }
+
+    /// Returns the group's quota in bytes, for the slots that are stored here.
+    fn current_bytes_max(&self, map: &TtlMap) -> u64 {
+        scale(self.bytes_max, self.current_slots(map), self.slots)
+    }
+
+    /// Returns by how many bytes the map, plus `overhead` bytes, exceeds the group's quota.
+    fn bytes_over(&self, map: &TtlMap, overhead: u64) -> u64 {
+        (map.bytes() + overhead).saturating_sub(self.current_bytes_max(map))
+    }
+
+    /// Returns how much to evict for the group's quota (listed under `None`), and for that of each namespace.
+    /// Omits the quotas that eviction certainly cannot meet. `overhead` is as in [`Self::bytes_over`].
     fn excesses(&self, map: &TtlMap, overhead: u64) -> Vec<(Option<NamespaceId>, Excess)> {
         if !self.allow_eviction(map) {
             return Vec::new();
         }
+
+        let mut total = Excess { bytes: self.bytes_over(map, overhead), keys: 0 };
+        if !total.is_zero() {
+            total.bytes = total.bytes.min(self.evictable(map, None).bytes.saturating_sub(self.floor_bytes()));
+        }
+
         let slots = self.current_slots(map);
-        let bytes_max = scale(self.bytes_max, slots, self.slots);
-        let total = Excess { bytes: (map.bytes() + overhead).saturating_sub(bytes_max), keys: 0 };
         let own = self.namespaces.iter().filter_map(|(&namespace, own)| {
             let count = self.usage(map, namespace);
             let own = own.share(slots);
@@ -258,7 +290,7 @@ impl Excess {
         Self { bytes: self.bytes.div_ceil(2), keys: self.keys.div_ceil(2) }
     }
 
-    /// Estimates the number of keys to evict, assuming an average key size.
+    /// Estimates the number of keys to evict, given the mean size of those that may be evicted.
     fn estimated_keys(self, bytes_per_key: u64) -> usize {
         let keys = self.keys.max(self.bytes / bytes_per_key.max(1)) + 1;
         keys.min(EVICTED_PER_ENTRY_MAX as u64) as usize
@@ -289,6 +321,8 @@ pub(crate) struct Evictor {
     stuck: Mutex<BTreeSet<Option<NamespaceId>>>,
     /// Whether a namespace that cannot evict may have reached its quota.
     has_full_namespace: AtomicBool,
+    /// The size of the smallest batch that is checked for an entry that is too large to be kept, in bytes.
+    checked_batch_bytes_min: AtomicU64,
     /// The reads in namespaces with an idle timeout, and whether any such namespace exists.
     pub(crate) idle: Arc<IdleReads>,
     has_idle: AtomicBool,
@@ -308,12 +342,13 @@ impl Evictor {
 
     /// Sets the group's share of memory. Without one, only the quotas of namespaces apply.
     pub(crate) fn set_share(&self, share: Option<MemoryShare>, map: &TtlMap) {
-        let MemoryShare { slots, bytes_max } = share.unwrap_or(MemoryShare::UNLIMITED);
+        let MemoryShare { slots, bytes_max, share_bytes } = share.unwrap_or(MemoryShare::UNLIMITED);
         let mut quotas = self.quotas.write();
-        if quotas.slots != slots || quotas.bytes_max != bytes_max {
+        if (quotas.slots, quotas.bytes_max, quotas.share_bytes) != (slots, bytes_max, share_bytes) {
             let changed = Arc::make_mut(&mut quotas);
             changed.slots = slots;
             changed.bytes_max = bytes_max;
+            changed.share_bytes = share_bytes;
             drop(quotas);
             self.check_quotas(map);
         }
@@ -354,13 +389,18 @@ impl Evictor {
             *self.frequency.write() = is_near.then(|| Arc::new(FrequencyTable::for_keys(keys)));
         }
         self.is_near.store(is_near, Ordering::Relaxed);
-        let excesses = quotas.excesses(map, self.bytes());
+
+        let overhead = self.bytes();
+        let excesses = quotas.excesses(map, overhead);
+        let is_at_floor =
+            quotas.bytes_over(map, overhead) > 0 && excesses.iter().all(|(namespace, _)| namespace.is_some());
         let is_far =
             |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;
         self.is_over.store(!excesses.is_empty(), Ordering::Relaxed);
         let mut stuck = self.stuck.lock();
         stuck.retain(|namespace| excesses.iter().any(|(exceeded, _)| exceeded == namespace));
-        self.evicts.store(allows_eviction && !stuck.contains(&None), Ordering::Relaxed);
+        self.evicts.store(allows_eviction && !is_at_floor && !stuck.contains(&None), Ordering::Relaxed);
+        self.checked_batch_bytes_min.store(quotas.checked_batch_bytes_min(), Ordering::Relaxed);
         self.has_full_namespace.store(quotas.has_full_namespace(map, &stuck), Ordering::Relaxed);
         self.is_far_over.store(excesses.iter().any(is_far), Ordering::Relaxed);
     }
@@ -472,16 +512,16 @@ impl Evictor {
         drop(map);
 
         let mut victims = Vec::new();
-        for (excess, mut sample) in samples {
-            if let Some(policy) = sample::keep_one_policy(&mut sample, &quotas) {
-                victims.extend(choose(policy, &sample, now, excess));
+        for (excess, sample) in samples {
+            for part in sample::divide_by_policy(sample, &quotas, now, excess) {
+                victims.extend(choose(&part, now));
             }
         }
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
     }
 
     /// Returns the amount to evict for each exceeded quota, with a sample of the keys that may be evicted for
-    /// it. `overhead` is as in [`GroupQuotas::excesses`].
+    /// it. `overhead` is as in [`GroupQuotas::bytes_over`].
     fn take_samples(
         &self,
         map: &TtlMap,
@@ -501,9 +541,10 @@ impl Evictor {
             }
 
             let excess = excess.half();
-            let victim_count = excess.estimated_keys(map.bytes() / map.key_count().max(1));
-            let size = EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY;
-            let sample = sample::evictable(map, quotas, namespace, size);
+            let evictable = quotas.evictable(map, namespace);
+            let mean_bytes = evictable.bytes / evictable.keys.max(1);
+            let size = EVICTION_SAMPLE + excess.estimated_keys(mean_bytes) * EVICTION_SAMPLE_PER_KEY;
+            let sample = sample::representative(map, quotas, namespace, size, mean_bytes);
             if sample.is_empty() {
                 stuck.insert(namespace);
             }

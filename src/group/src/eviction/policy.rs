@@ -17,7 +17,7 @@ use quorate_state::map::EvictionCandidate;
 
 use super::Excess;
 use super::frequency::{AccessStats, FrequencyTable, QueueState};
-use crate::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
+use crate::limits::{EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
 
 /// The bits of an LFU rank that contain the time of the last use. The read count is above them.
 const LFU_TIME_BITS: u32 = 56;
@@ -31,17 +31,22 @@ pub(super) struct EvictionContext<'a> {
     pub(super) keys: u64,
 }
 
-/// Selects victims by `policy` until `excess` is covered, up to the eviction limit per log entry. The policy
-/// must be able to evict all keys of the sample, which may repeat.
-pub(super) fn choose(
-    policy: EvictionPolicy,
-    sample: &[EvictionCandidate],
-    now: EvictionContext<'_>,
-    mut excess: Excess,
-) -> Vec<Victim> {
-    let mut queues = Queues::of(policy, sample, now);
+/// The sampled keys that have one policy, and how much to evict from them.
+#[derive(Debug)]
+pub(super) struct PolicySample {
+    pub(super) policy: EvictionPolicy,
+    /// Keys that the policy may evict. They may repeat.
+    pub(super) keys: Vec<EvictionCandidate>,
+    pub(super) excess: Excess,
+    pub(super) victims_max: usize,
+}
+
+/// Selects victims until the sample's excess is covered, or its limit is reached.
+pub(super) fn choose(sample: &PolicySample, now: EvictionContext<'_>) -> Vec<Victim> {
+    let mut excess = sample.excess;
+    let mut queues = Queues::of(sample.policy, &sample.keys, now);
     let mut victims = Vec::new();
-    while !excess.is_zero() && victims.len() < EVICTED_PER_ENTRY_MAX {
+    while !excess.is_zero() && victims.len() < sample.victims_max {
         let Some(next) = queues.next_victim(now) else { break };
         now.frequency.put(next.victim.position, QueueState::Evicted, 0, now.version);
         excess.subtract(next);
@@ -87,8 +92,11 @@ struct Queues<'a> {
     /// The small queue of S3-FIFO. The other policies leave it empty.
     small: BinaryHeap<Candidate<'a>>,
     main: BinaryHeap<Candidate<'a>>,
-    /// Victims come from the small queue while it is longer than this.
-    small_max: usize,
+    /// The bytes of the keys in `small`.
+    small_bytes: u64,
+    /// Victims come from the small queue while it has more bytes than this. If it were measured in keys, a
+    /// few large unread values could take most of the memory.
+    small_bytes_max: u64,
     /// The rank of the key that was last moved to the end of the main queue.
     last_rank: u64,
 }
@@ -115,21 +123,28 @@ impl<'a> Queues<'a> {
             }
         }
 
-        let small_max = (small.len() + main.len()) / SMALL_QUEUE_DIVISOR;
-        Self { small: small.into(), main: main.into(), small_max, last_rank: now.version }
+        let bytes_of = |queue: &[Candidate<'_>]| queue.iter().map(|one| one.resident.bytes).sum::<u64>();
+        let small_bytes = bytes_of(&small);
+        let small_bytes_max = (small_bytes + bytes_of(&main)) / SMALL_QUEUE_DIVISOR;
+        Self { small: small.into(), main: main.into(), small_bytes, small_bytes_max, last_rank: now.version }
     }
 
     /// Removes and returns the next key to evict. The keys before it that were read often enough move to the
     /// end of the main queue.
     fn next_victim(&mut self, now: EvictionContext<'_>) -> Option<&'a EvictionCandidate> {
         loop {
-            let from_small = self.small.len() > self.small_max || self.main.is_empty();
+            let from_small = self.small_bytes > self.small_bytes_max || self.main.is_empty();
             let queue = if from_small { &mut self.small } else { &mut self.main };
             let Candidate { resident, reads, .. } = queue.pop()?;
 
             // The copies of a key that was sampled several times follow each other.
+            let mut copies = 1;
             while queue.peek().is_some_and(|next| next.resident.victim == resident.victim) {
                 queue.pop();
+                copies += 1;
+            }
+            if from_small {
+                self.small_bytes -= copies * resident.bytes;
             }
 
             // Two reads promote a key from the small queue. In the main queue, each read saves it once.
@@ -165,6 +180,11 @@ fn rank(
         EvictionPolicy::VolatileTtl => resident.expiry_time.map_or(u64::MAX, GroupTime::as_ms),
         EvictionPolicy::None => unreachable!("no key is sampled under a policy that does not evict"),
     }
+}
+
+/// Returns for how many changes a key has been neither read nor written, or 0 if its eviction is in flight.
+pub(super) fn unused_for(resident: &EvictionCandidate, now: EvictionContext<'_>) -> u64 {
+    access_stats(resident.victim, now).map_or(0, |stats| stats.unused_for)
 }
 
 /// Returns the access statistics of a key, or `None` if its eviction is already in flight. A write counts

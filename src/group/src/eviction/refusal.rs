@@ -1,5 +1,5 @@
-//! Enforces the quotas of namespaces that cannot evict: the leader refuses writes that would add to a full
-//! namespace.
+//! The writes that the leader refuses because of a quota: those that would add to a full namespace that
+//! cannot evict, and those whose entry is so large that it would be evicted, after all the other keys.
 //!
 //! A quota is *stuck* if the last search found no key to evict for it. The *companions* of a namespace are
 //! internal namespaces with records about its keys, such as fill leases. They count towards its quota, but
@@ -10,15 +10,71 @@ use std::sync::atomic::Ordering;
 
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Growth};
-use quorate_state::map::{Lookup, TtlMap, ValuePart};
+use quorate_state::map::{Lookup, ProjectedEntry, TtlMap, ValuePart};
 
+use super::evictable::usage;
 use super::{Evictor, GroupNamespaceQuota, GroupQuotas};
-use crate::limits::COMPANION_RESERVE_DIVISOR;
+use crate::limits::{COMPANION_RESERVE_DIVISOR, EVICTION_FLOOR_DIVISOR};
 
 /// The stuck quotas: a namespace's, or `None` for the group's share of memory.
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 
+/// Why the leader refuses a batch. Each variant has the explanation for the client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QuotaRefusal {
+    /// A namespace is full, and cannot evict.
+    Full(String),
+    /// One command stores an entry for which a quota has no room. The other commands would be accepted.
+    TooLarge(String),
+}
+
 impl GroupQuotas {
+    /// Returns the size of the smallest batch that is checked for an entry that is too large, in bytes. The
+    /// quota of a namespace can be so small that even a short command, such as `COPY`, can exceed it.
+    pub(super) fn checked_batch_bytes_min(&self) -> u64 {
+        let is_limited = |own: &GroupNamespaceQuota| own.bytes_max < u64::MAX && own.eviction.can_evict(true);
+        if self.namespaces.values().any(is_limited) { 0 } else { self.floor_bytes() }
+    }
+
+    /// Returns why an entry must be refused, if it would have to be evicted even as the last evictable key.
+    /// `overhead` is as in [`Self::bytes_over`].
+    fn size_refusal(&self, map: &TtlMap, entry: ProjectedEntry<'_>, overhead: u64) -> Option<String> {
+        let ProjectedEntry { key, bytes, has_ttl } = entry;
+        if !self.eviction_of(key.namespace()).can_evict(has_ttl) {
+            return None;
+        }
+
+        // Up to `floor_bytes`, an entry is accepted whatever else the quota has to hold.
+        let check = |namespace, share: u64, floor_bytes: u64, quota: &str, remedy: &str| {
+            if bytes <= floor_bytes {
+                return None;
+            }
+            let fixed = usage(map, namespace).bytes.saturating_sub(self.evictable(map, namespace).bytes);
+            (bytes > share.saturating_sub(fixed)).then(|| {
+                format!(
+                    "a key of {bytes} bytes would be evicted at once, because its group's share of {quota} is \
+                     {share} bytes, of which {fixed} cannot be evicted; store a smaller value, or {remedy}"
+                )
+            })
+        };
+
+        let owner = self.owner_of(key.namespace());
+        let by_namespace = self.namespaces.get(&owner).and_then(|own| {
+            let share = own.share(self.current_slots(map)).bytes_max;
+            let remedy = "raise the quota with `quorate namespace set --memory-max`";
+            check(Some(owner), share, share / EVICTION_FLOOR_DIVISOR, "the namespace's quota", remedy)
+        });
+        by_namespace.or_else(|| {
+            check(
+                None,
+                self.current_bytes_max(map).saturating_sub(overhead),
+                self.floor_bytes(),
+                "memory",
+                "raise --memory-max",
+            )
+        })
+    }
+
     /// Returns whether eviction can free memory in a namespace. An `allkeys-` policy always can, even if
     /// its quota is stuck, because transactions lock its keys only briefly.
     fn evicts_from(&self, map: &TtlMap, namespace: NamespaceId, stuck: &StuckQuotas) -> bool {
@@ -80,6 +136,22 @@ impl Evictor {
         self.has_full_namespace.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a batch of this many bytes must be passed to [`Self::size_refusal`].
+    pub(crate) fn checks_size_of(&self, batch_bytes: usize) -> bool {
+        batch_bytes as u64 >= self.checked_batch_bytes_min.load(Ordering::Relaxed)
+    }
+
+    /// Returns why commands must be refused, if one of them stores an entry that is too large to be kept.
+    /// A script with Redis's flag `allow-oom` is exempt.
+    pub(crate) fn size_refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
+        let quotas = self.quotas_of(map);
+        let overhead = self.bytes();
+        let checked = commands.iter().filter(|command| !command.allows_oom());
+        let mut all = checked.flat_map(|command| command.nested().chain([command]));
+        all.find_map(|command| quotas.size_refusal(map, map.projected_entry(command)?, overhead))
+    }
+
+    /// Returns why commands must be refused, if one of them adds to a full namespace.
     pub(crate) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
         let quotas = self.quotas_of(map);
         let stuck = self.stuck.lock().clone();

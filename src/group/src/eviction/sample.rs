@@ -1,14 +1,21 @@
 //! Takes the random sample of keys from which an eviction policy chooses its victims. The sample contains
 //! only keys that may be evicted, and its cost does not depend on how many other keys there are.
 
+use std::cmp::Reverse;
+
 use quorate_config::namespace::EvictionPolicy;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::SLOTS;
 use quorate_runtime::random;
-use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
+use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 
-use super::GroupQuotas;
-use crate::limits::{EVICTION_PROBES_MIN, EVICTION_RUN, LOCK_EXEMPTION_DIVISOR};
+use super::evictable::{exempts_locks, usage};
+use super::policy::{EvictionContext, PolicySample, unused_for};
+use super::{Excess, GroupQuotas};
+use crate::limits::{
+    EVICTED_PER_ENTRY_MAX, EVICTED_SAMPLE_DIVISOR, EVICTION_PROBES_MIN, EVICTION_RUN,
+    EVICTION_SAMPLE_ATTEMPTS,
+};
 
 /// Returns about `size` keys that their policies may evict, from one namespace or from all, or all such keys
 /// if there are few. Keys may repeat.
@@ -19,10 +26,8 @@ pub(super) fn evictable(
     size: usize,
 ) -> Vec<EvictionCandidate> {
     let all = usage(map, namespace);
+    let exempts_locks = exempts_locks(&all);
 
-    // Clients' distributed locks (keys that were set with `NX` and a TTL) are not evicted, unless they use
-    // too much of the memory.
-    let exempts_locks = all.lock_bytes <= all.bytes / LOCK_EXEMPTION_DIVISOR;
     let mut policies = Policies::of(quotas);
     let mut is_evictable = |one: &EvictionCandidate| {
         namespace.is_none_or(|namespace| namespace == one.namespace)
@@ -55,16 +60,68 @@ pub(super) fn evictable(
     found
 }
 
-/// Keeps the keys that have the same policy as the oldest one, because keys under different policies are not
-/// comparable. Returns that policy, or `None` if the sample is empty.
-pub(super) fn keep_one_policy(
-    sample: &mut Vec<EvictionCandidate>,
+/// Like [`evictable`], but repeats a sample whose keys are far smaller than `mean_bytes`, the mean of all.
+///
+/// Such a sample has missed the few large values that take most of the memory. Its keys would free little,
+/// and may all be hot.
+pub(super) fn representative(
+    map: &TtlMap,
     quotas: &GroupQuotas,
-) -> Option<EvictionPolicy> {
+    namespace: Option<NamespaceId>,
+    size: usize,
+    mean_bytes: u64,
+) -> Vec<EvictionCandidate> {
+    let mut found = evictable(map, quotas, namespace, size);
+    for _ in 1..EVICTION_SAMPLE_ATTEMPTS {
+        if 2 * found.iter().map(|one| one.bytes).sum::<u64>() >= found.len() as u64 * mean_bytes {
+            break;
+        }
+        found = evictable(map, quotas, namespace, size);
+    }
+    found
+}
+
+/// Divides a sample, and the excess to evict from it, among the policies of its keys.
+///
+/// The ranks of different policies are not comparable, but the times for which keys have been unused are.
+/// Each policy therefore evicts as much as LRU would take from its keys, and then chooses its own victims.
+pub(super) fn divide_by_policy(
+    mut sample: Vec<EvictionCandidate>,
+    quotas: &GroupQuotas,
+    now: EvictionContext<'_>,
+    mut excess: Excess,
+) -> Vec<PolicySample> {
     let mut policies = Policies::of(quotas);
-    let policy = policies.get(sample.iter().min_by_key(|one| one.victim.version)?.namespace);
-    sample.retain(|one| policies.get(one.namespace) == policy);
-    Some(policy)
+    let victims_max = (sample.len() / EVICTED_SAMPLE_DIVISOR).clamp(1, EVICTED_PER_ENTRY_MAX);
+
+    let Some(policy) = sample.first().map(|first| policies.get(first.namespace)) else { return Vec::new() };
+    if sample.iter().all(|one| policies.get(one.namespace) == policy) {
+        return vec![PolicySample { policy, keys: sample, excess, victims_max }];
+    }
+
+    // A key that was sampled twice must not add to its policy's part twice.
+    sample.sort_by_cached_key(|one| (Reverse(unused_for(one, now)), one.victim.position));
+    sample.dedup_by_key(|one| one.victim);
+
+    let mut parts: Vec<PolicySample> = Vec::new();
+    for (index, one) in sample.into_iter().enumerate() {
+        let policy = policies.get(one.namespace);
+        let at = parts.iter().position(|part| part.policy == policy).unwrap_or_else(|| {
+            parts.push(PolicySample { policy, keys: Vec::new(), excess: Excess::default(), victims_max: 0 });
+            parts.len() - 1
+        });
+
+        let part = &mut parts[at];
+        if index < victims_max && !excess.is_zero() {
+            excess.subtract(&one);
+            part.excess.bytes += one.bytes;
+            part.victims_max += 1;
+        }
+        part.keys.push(one);
+    }
+
+    parts.retain(|part| part.victims_max > 0);
+    parts
 }
 
 /// Looks up eviction policies. It remembers the last one, because most keys of a sample usually share a
@@ -86,11 +143,6 @@ impl<'a> Policies<'a> {
             _ => self.last.insert((namespace, self.quotas.eviction_of(namespace))).1,
         }
     }
-}
-
-fn usage(map: &TtlMap, namespace: Option<NamespaceId>) -> Usage {
-    let keyspace = map.keyspace();
-    namespace.map_or_else(|| keyspace.client_usage(), |namespace| keyspace.namespace_usage(namespace))
 }
 
 /// Returns whether a sample of this size should contain all keys. A random sample of half of them or more

@@ -216,6 +216,19 @@ fn volatile_ttl_evicts_earliest_expiry_time_first() {
 }
 
 #[test]
+fn reads_are_tracked_near_the_share_while_the_group_borrows_memory() {
+    let mut cache = Cache::new(EvictionPolicy::Lru, u64::MAX);
+    cache.set("key", Expiry::Never, Condition::None);
+    let bytes = cache.map.bytes();
+
+    for (share_bytes, is_tracked) in [(2 * bytes, false), (bytes, true)] {
+        let share = MemoryShare { slots: SLOTS.into(), bytes_max: 1 << 30, share_bytes };
+        cache.evictor.set_share(Some(share), &cache.map);
+        assert_eq!(cache.evictor.reads().is_enabled(), is_tracked);
+    }
+}
+
+#[test]
 fn no_eviction_policy_evicts_nothing() {
     let mut cache = Cache::new(EvictionPolicy::None, 10);
     for key in 0..100 {
@@ -305,7 +318,7 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     assert!(cache.evictor.is_over() && cache.evictor.select_victims(&cache.map).is_none());
     assert!(!cache.evictor.has_victims(&cache.map));
     let lru_only = GroupQuotas { eviction: EvictionPolicy::Lru, ..GroupQuotas::default() };
-    cache.evictor.set_quotas(GroupQuotas { bytes_max: 1, ..lru_only }, &cache.map);
+    cache.evictor.set_quotas(GroupQuotas { bytes_max: 1, share_bytes: 1, ..lru_only }, &cache.map);
     assert!(cache.evictor.select_victims(&cache.map).is_none());
     assert!(!cache.evictor.can_evict(), "writes must be rejected instead of waiting for eviction");
 }
@@ -398,7 +411,9 @@ fn key_that_is_sampled_twice_is_selected_once() {
         let frequency = FrequencyTable::for_keys(once.len());
         let now = EvictionContext { frequency: &frequency, version: cache.map.version(), keys: 11 };
 
-        let victims = choose(policy, &once.repeat(2), now, Excess { bytes: 0, keys: 3 });
+        let excess = Excess { bytes: 0, keys: 3 };
+        let victims =
+            choose(&policy::PolicySample { policy, keys: once.repeat(2), excess, victims_max: 11 }, now);
 
         let expected = [b"0", b"1", b"2"].map(|name| Position::of(&Key::new(0, name).unwrap()));
         assert_eq!(victims.iter().map(|victim| victim.position).collect::<Vec<_>>(), expected, "{policy}");

@@ -292,7 +292,8 @@ impl ClusterMetadata {
         NUMBERED_NAMESPACES + self.namespaces_created
     }
 
-    pub(crate) fn namespace_name(&self, id: NamespaceId) -> Option<&str> {
+    /// Returns the name of a namespace, or `None` if it has only a number.
+    pub fn namespace_name(&self, id: NamespaceId) -> Option<&str> {
         self.namespaces.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
     }
 

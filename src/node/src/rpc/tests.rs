@@ -128,10 +128,16 @@ fn response() -> impl Strategy<Value = GroupResponse> {
         .prop_map(|(found, next, expiry_time)| {
             QueryOutput::Page(KeyPage { found, next, expiry_time: expiry_time.map(GroupTime::from_ms) })
         });
-    let count =
-        any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], expiry_time_sum_ms)| {
-            Usage { keys, bytes, lock_bytes, expiring, expiry_time_sum_ms }
-        });
+    let count = any::<([u64; 5], u128)>().prop_map(
+        |([keys, bytes, lock_bytes, expiring, expiring_bytes], expiry_time_sum_ms)| Usage {
+            keys,
+            bytes,
+            lock_bytes,
+            expiring,
+            expiring_bytes,
+            expiry_time_sum_ms,
+        },
+    );
     let count = btree_map(any::<u16>(), count, 0..3).prop_map(QueryOutput::Count);
     let compared = any::<bool>().prop_map(QueryOutput::Compared);
     let changes = option::of(changes()).prop_map(QueryOutput::Changes);

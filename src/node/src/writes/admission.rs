@@ -12,11 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::NamespaceSettings;
 use quorate_config::online::Capacity;
 use quorate_config::resource_plan::log_cache_bytes;
-use quorate_group::{Batch, Group};
+use quorate_group::{Batch, Group, QuotaRefusal};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{Few, GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
@@ -34,8 +36,8 @@ use crate::routing::Router;
 use crate::rpc::Declined;
 use crate::storage::{Shortage, describe_gaps};
 
-/// The advice in the error for a node whose memory is full.
-const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
+/// The advice in the error for a node whose memory is full, besides what to do with the present keys.
+const MEMORY_REMEDIES: &str = "raise --memory-max (`quorate config set`), add nodes, \
     or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
     (over HTTP: PATCH /v1/cluster/config or /v1/namespaces/default)";
 
@@ -198,7 +200,7 @@ impl Admission {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into the memory of node {node}, which uses {used} of \
                      {limit} bytes; {}",
-                    self.memory_remedies(node)
+                    self.memory_remedies(node, batch)
                 );
                 return Err(Declined::Error(
                     Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id()),
@@ -234,19 +236,24 @@ impl Admission {
         }
         let detail = format!(
             "node {node} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {}",
-            self.memory_remedies(node)
+            self.memory_remedies(node, batch)
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 
-    fn memory_remedies(&self, node: NodeId) -> String {
+    fn memory_remedies(&self, node: NodeId, batch: &Batch) -> String {
         let gap_bytes = if node == self.router.id {
             self.router.storage.capacity().gap_bytes
         } else {
             self.capacities.lock().get(&node).map_or(0, |capacity| capacity.gap_bytes)
         };
         if gap_bytes == 0 {
-            return MEMORY_REMEDIES.to_owned();
+            let ttl_helps = self.router.metadata().is_some_and(|metadata| {
+                let mut namespaces = batch.namespaces.as_slice().iter();
+                namespaces.any(|&(namespace, _)| metadata.eviction_of(namespace).can_evict(true))
+            });
+            let keys = if ttl_helps { "delete keys or give them a TTL" } else { "delete keys" };
+            return format!("{keys}, {MEMORY_REMEDIES}");
         }
         format!(
             "the limit is below --memory-max, because {}; deleting large values or an eviction policy also helps",
@@ -254,12 +261,12 @@ impl Admission {
         )
     }
 
-    /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction
-    /// would remove the other keys of the group, and then the string. Also rejects any string that a node
-    /// of the group lacks the buffers for.
+    /// Rejects a command that writes an evictable string larger than the group's share of memory, or of its
+    /// namespace's quota. Eviction would remove the other keys, and then the string. Also rejects any string
+    /// that a node of the group lacks the buffers for.
     ///
-    /// The sending node checks this. The leader receives a large value in chunks, and the first chunk does
-    /// not show whether the value is evictable.
+    /// The sending node checks this before it sends a large value in chunks. The leader would [refuse the
+    /// value](check_namespace_quotas) only after it has evicted keys for those chunks.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
         let Some(metadata) = self.router.metadata() else { return Ok(()) };
         let Some(share) = group_quota(&metadata, &self.memory_limits(), group) else { return Ok(()) };
@@ -273,11 +280,31 @@ impl Admission {
                 );
                 return Err(Error::not_applied(ErrorKind::TooLarge, detail).group(group));
             }
-            let has_ttl = !matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep);
-            if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(has_ttl) {
+
+            let namespace = set.key.namespace();
+            let settings = metadata.settings.get(&namespace);
+            let has_ttl = match set.expiry {
+                Expiry::Default => settings.is_some_and(NamespaceSettings::expires_by_default),
+                expiry => !matches!(expiry, Expiry::Never | Expiry::Keep),
+            };
+            if !metadata.eviction_of(namespace).can_evict(has_ttl) {
+                continue;
+            }
+
+            let quota =
+                settings.and_then(|settings| settings.memory_max_bytes).filter(|_| !command.allows_oom());
+            let quota_share =
+                quota.map(|quota| (u128::from(quota) * u128::from(share.slots) / u128::from(SLOTS)) as u64);
+            let (limit, of, remedy) = match quota_share.filter(|own| *own < share.bytes_max) {
+                Some(own) => {
+                    (own, "the namespace's quota", "the quota with `quorate namespace set --memory-max`")
+                }
+                None => (share.bytes_max, "memory", "--memory-max"),
+            };
+            if bytes > limit {
                 let detail = format!(
-                    "a value of {bytes} bytes does not fit into group {group}, whose share of memory is {share} \
-                     bytes; raise --memory-max"
+                    "a value of {bytes} bytes does not fit into group {group}, whose share of {of} is {limit} \
+                     bytes; raise {remedy}"
                 );
                 return Err(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group));
             }
@@ -427,10 +454,16 @@ impl Admission {
     }
 }
 
-/// Rejects a batch that adds data to a full namespace.
+/// Rejects a batch that adds data to a full namespace, or stores an entry that is too large to be kept.
 pub(crate) fn check_namespace_quotas(replica: &Group, batch: &Batch) -> Result<(), Declined> {
-    let Some(detail) = replica.quotas().refusal(batch) else { return Ok(()) };
-    Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
+    let refused = |detail| Error::not_applied(ErrorKind::QuotaExceeded, detail);
+    match replica.quotas().refusal(batch) {
+        None => Ok(()),
+        Some(QuotaRefusal::Full(detail)) => Err(Declined::Error(refused(detail).group(replica.id()))),
+        // The error names no group, because a pipeline would take that group for full, and fail its other
+        // writes too.
+        Some(QuotaRefusal::TooLarge(detail)) => Err(Declined::Error(refused(detail))),
+    }
 }
 
 /// Returns the size of the values longer than `above_bytes` that the batch copies to other keys, if it has
