@@ -150,6 +150,14 @@ groups:
         annotations:
           summary: "Data and log of {{ $labels.instance }} use {{ $value | humanizePercentage }} of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
           runbook_url: docs/operations/runbook.md#quoratememoryhigh
+      - alert: QuorateLittleToEvict
+        # Only a group's leader reports the gauge, so the labels of the node are dropped.
+        expr: min by (group, namespace) (quorate_full_quota_evictable_ratio) < 0.1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ if $labels.namespace }}The quota of namespace {{ $labels.namespace }}{{ else }}The share of memory{{ end }} is full in group {{ $labels.group }}, and only {{ $value | humanizePercentage }} of it can be evicted; new keys are soon evicted or refused"
+          runbook_url: docs/operations/runbook.md#quoratelittletoevict
       - alert: QuorateIdempotencyBudgetHigh
         # The budget can fill within minutes, so this alert waits less than the one for memory.
         expr: max by (group) (quorate_idempotency_used_ratio) >= 0.8

@@ -434,6 +434,33 @@ tests:
               summary: "Data and log of a:7070 use 81% of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
               runbook_url: docs/operations/runbook.md#quoratememoryhigh
 
+  - name: a full quota with little to evict fires, also across a change of leader; a short one does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_full_quota_evictable_ratio{instance="a:7070",group="1"}'
+        values: '0.03x7 stale'
+      - series: 'quorate_full_quota_evictable_ratio{instance="b:7070",group="1"}'
+        values: '_x7 0.03x12'
+      - series: 'quorate_full_quota_evictable_ratio{instance="a:7070",group="2",namespace="jobs"}'
+        values: '0x20'
+      - series: 'quorate_full_quota_evictable_ratio{instance="a:7070",group="3"}'
+        values: '_x7 0x3 stale'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateLittleToEvict
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: QuorateLittleToEvict
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: "1"}
+            exp_annotations:
+              summary: "The share of memory is full in group 1, and only 3% of it can be evicted; new keys are soon evicted or refused"
+              runbook_url: docs/operations/runbook.md#quoratelittletoevict
+          - exp_labels: {severity: ticket, group: "2", namespace: jobs}
+            exp_annotations:
+              summary: "The quota of namespace jobs is full in group 2, and only 0% of it can be evicted; new keys are soon evicted or refused"
+              runbook_url: docs/operations/runbook.md#quoratelittletoevict
+
   - name: 80 % of a share for idempotency records fires once for the group; 79 % does not, nor does a short peak
     interval: 1m
     input_series:

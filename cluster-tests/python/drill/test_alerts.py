@@ -22,6 +22,7 @@ NOT_DRILLED = {
     "QuorateGroupInconsistent": "it needs a replica whose memory was changed",
     "QuorateReplicaDiverged": "it needs the restored disk image of a node",
     "QuorateWritesMayBeLost": "it needs a power loss of two nodes",
+    "QuorateLittleToEvict": "src/quorate/tests/full_cache.rs tests its gauge",
     "QuorateIdempotencyBudgetHigh": "src/quorate/tests/idempotency_budget.rs tests its gauge and its remedy",
 }
 

@@ -432,6 +432,8 @@ pub struct NodeView {
     pub memory_max_bytes: Option<u64>,
     /// Whether keys of the default namespace are evicted near the memory limit.
     pub evicts: bool,
+    /// The full quotas of which less than a tenth can be evicted, in the groups that the node leads.
+    pub full_quotas: Vec<FullQuotaView>,
     /// Each user may fill a limited part of the memory that stores the results of requests with an
     /// idempotency key. This is the highest percentage of that part that any user has filled, in any of the
     /// node's groups. At 100 or more, that user's new requests with an idempotency key are refused.
@@ -519,6 +521,18 @@ impl NodeView {
     pub fn from_spec(spec: NodeSpec, state: NodeState) -> Self {
         Self { id: spec.id, http: spec.http, peer: spec.peer, zone: spec.zone, state, ..Self::default() }
     }
+}
+
+/// A full quota of a group, of which little can be evicted. New keys there are soon evicted or refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FullQuotaView {
+    /// The group.
+    pub group: GroupId,
+    /// The namespace whose quota is full, or `None` for the group's share of memory.
+    pub namespace: Option<String>,
+    /// The part of the quota's usage that can be evicted, in percent.
+    pub evictable_percent: u64,
 }
 
 /// The name, database number and settings of a namespace after a change.

@@ -14,7 +14,7 @@ use quorate_api::types::Liveness;
 use quorate_api::types::*;
 use quorate_config::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
-use quorate_group::{ChangeError, Group};
+use quorate_group::{ChangeError, FullQuota, Group};
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use quorate_node::requests::Requests;
@@ -81,6 +81,7 @@ impl Status {
             memory_bytes: Some(self.storage.memory_bytes()),
             memory_max_bytes: Some(self.storage.config().memory_max),
             evicts: self.evicts(),
+            full_quotas: self.full_quotas(),
             idempotency_used_percent: Some(self.idempotency_used_percent()),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
@@ -133,6 +134,14 @@ impl Status {
         let mut scrape = Scrape::default();
         let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
         scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
+
+        let help = "The part of a full quota that can be evicted, if that is less than a tenth. The namespace is \
+             empty for the group's share of memory.";
+        let mut ratios = scrape.gauge("quorate_full_quota_evictable_ratio", help);
+        for FullQuotaView { group, namespace, evictable_percent } in self.full_quotas() {
+            let namespace = namespace.unwrap_or_default();
+            ratios.sample(&[("group", &group), ("namespace", &namespace)], evictable_percent as f64 / 100.0);
+        }
 
         let metadata = self.metadata.get();
         let led = self.storage.replicas.all().into_iter().filter(|group| group.leads());
@@ -193,6 +202,24 @@ impl Status {
             .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
             && self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group))
+    }
+
+    /// Returns the full quotas of which little can be evicted, in the groups that this node leads.
+    fn full_quotas(&self) -> Vec<FullQuotaView> {
+        let Some(metadata) = self.metadata.get() else { return Vec::new() };
+        let name_of = |id| metadata.namespace_name(id).map_or_else(|| id.to_string(), str::to_owned);
+
+        let mut views = Vec::new();
+        for group in self.storage.data_groups().filter(|group| group.leads()) {
+            for FullQuota { namespace, evictable_percent } in group.quotas().full_quotas() {
+                views.push(FullQuotaView {
+                    group: group.id(),
+                    namespace: namespace.map(name_of),
+                    evictable_percent,
+                });
+            }
+        }
+        views
     }
 
     /// Returns the highest percentage of its budget for idempotency records that any user has reached in

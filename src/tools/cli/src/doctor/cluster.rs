@@ -2,7 +2,7 @@
 //!
 //! A hint never advises a step that needs a missing quorum, or a restart that would cost a group its quorum.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::health::{GroupHealth, HealthState, named};
 use quorate_api::types::{
@@ -50,6 +50,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         surplus_groups(cluster),
         disk(cluster),
         memory(cluster),
+        eviction(cluster),
         idempotency(cluster),
         planned(cluster, groups),
         repair(nodes),
@@ -417,6 +418,35 @@ fn memory(cluster: &ClusterView) -> Vec<Finding> {
         }
     }
     check.or_passed("every node has enough free memory, or evicts keys")
+}
+
+/// Reports the full quotas of which little can be evicted, with one finding for all groups of a quota.
+fn eviction(cluster: &ClusterView) -> Vec<Finding> {
+    let mut check = Check::new("eviction");
+
+    let mut groups_by_namespace: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for quota in cluster.nodes.iter().flat_map(|node| &node.full_quotas) {
+        groups_by_namespace.entry(quota.namespace.as_deref()).or_default().insert(quota.group);
+    }
+
+    for (namespace, groups) in groups_by_namespace {
+        let (quota, raise) = match namespace {
+            Some(name) => (format!("the quota of namespace {name}"), "quorate namespace set"),
+            None => ("the share of memory".to_owned(), "quorate config set memory-max"),
+        };
+        let detail = format!(
+            "{quota} is full in groups {:?}, and less than a tenth of it can be evicted, so new keys are soon \
+             evicted or refused",
+            Vec::from_iter(groups)
+        );
+        let hint = format!(
+            "delete keys, raise the limit ({raise}), or let any key be evicted (quorate namespace set {} \
+             --eviction allkeys-s3-fifo)",
+            namespace.unwrap_or("default")
+        );
+        check.problem(detail, needing_quorum(cluster, &hint));
+    }
+    check.problems
 }
 
 /// Reports a nearly full budget for idempotency records. All replicas have the same records, so one finding

@@ -258,7 +258,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
             "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
             "certificate_expires_ms": null, "seen": null, "diverged": [], "duplicate_addresses": [],
             "idempotency_used_percent": null, "leaderless": [], "impaired_links": [],
-            "certificate_problems": [],
+            "certificate_problems": [], "full_quotas": [],
         });
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();

@@ -1,7 +1,9 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
 use quorate_api::health::HealthView;
-use quorate_api::types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec, ReplicaView};
+use quorate_api::types::{
+    BackupState, BackupStatus, FullQuotaView, LinkView, Mismatch, NodeSpec, ReplicaView,
+};
 use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::*;
@@ -171,6 +173,16 @@ fn each_problem_is_detected() {
     // A node that evicts keys may use 98% of its memory.
     assert_only(&problems_after(evicting(99)), "memory", "node 3 ");
     assert!(problems_after(evicting(97)).is_empty());
+    for (namespace, expected) in
+        [(None, "share of memory is full in groups [1, 2]"), (Some("jobs"), "namespace jobs")]
+    {
+        let full =
+            |group| FullQuotaView { group, namespace: namespace.map(str::to_owned), evictable_percent: 3 };
+        let problems = problems_after(|c, _| {
+            (c.nodes[0].full_quotas, c.nodes[1].full_quotas) = (vec![full(2)], vec![full(1)])
+        });
+        assert_only(&problems, "eviction", expected);
+    }
     assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
     assert_only(&problems_after(|c, _| c.nodes[2].diverged = vec![1]), "repair", "groups [1] have lost");
     assert_only(
