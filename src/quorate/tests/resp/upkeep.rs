@@ -17,7 +17,10 @@ async fn saves_take_snapshots_of_every_replica() {
     let storage = cluster.servers[0].node.storage();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let started_ms = storage.save_status().saved_ms;
-    assert_eq!(redis.call("MSET a 1 b 2").await, "+OK");
+
+    // The keys share a group, because a commit across groups finishes after its reply, and so after the
+    // saves.
+    assert_eq!(redis.call("MSET {k}a 1 {k}b 2").await, "+OK");
     assert_ne!(persistence(&mut redis, "rdb_changes_since_last_save").await, "0");
     assert_eq!(redis.call("SAVE").await, "+OK");
     assert!(storage.replicas.all().iter().all(|replica| replica.status().view(false).snapshot.is_some()));
