@@ -25,8 +25,10 @@ use crate::workloads::transactions::take_backup;
 const FILLS: usize = 4;
 /// The number of keys that fill the cache.
 const FILLERS: usize = 36;
-/// The size of each key that fills the cache, in bytes.
+/// The mean size of the keys that fill the cache, in bytes.
 pub(super) const FILLER_BYTES: usize = 2 << 10;
+/// Their sizes, in bytes.
+const FILLER_SIZES: [usize; 4] = [64, FILLER_BYTES / 2, FILLER_BYTES, FILLER_BYTES * 5 / 2];
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection that records its calls.
@@ -179,11 +181,13 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
 }
 
 /// Writes large keys that cause evictions. Those without a TTL cannot be evicted, so that some writes are
-/// refused. After an error, it deletes all these keys to free space.
-pub(super) async fn fill_cache(server: Server, mut random: StdRng) -> Option<()> {
+/// refused. After an error, it deletes all these keys of `database` to free space.
+pub(super) async fn fill_cache(server: Server, mut random: StdRng, database: u16) -> Option<()> {
     let mut connection = Connection::open(&server).await?;
-    let value = "x".repeat(FILLER_BYTES);
+    let Value::Simple(_) = connection.request(&format!("SELECT {database}")).await? else { return None };
+
     for _ in 0..FILLS {
+        let value = "x".repeat(FILLER_SIZES[random.random_range(0..FILLER_SIZES.len())]);
         let filler = random.random_range(0..FILLERS);
         let expiry = if random.random_bool(0.7) { format!(" PX {LONG_TTL_MS}") } else { String::new() };
         if let Value::Error(_) = connection.request(&format!("SET filler{filler} {value}{expiry}")).await? {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_checker::pubsub::Subscription;
+use quorate_config::namespace::EvictionPolicy;
 use quorate_test_resp::Value;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -44,6 +45,8 @@ use crate::world::trace::Trace;
 
 /// The quota of the namespace with [`CacheLimit::Namespace`], in bytes.
 const QUOTA_BYTES: u64 = 8 * clients::FILLER_BYTES as u64;
+/// The database that has its own eviction policy with [`CacheLimit::Node`].
+const SECOND_DATABASE: u16 = 1;
 /// The time after which the next round begins although a fault delays the last one, in ns.
 const ROUND_NS: u64 = 400 * MS;
 /// The pause before a client tries again, in ns.
@@ -149,6 +152,9 @@ impl RedisWorkload {
         if limit == CacheLimit::Namespace {
             workload.set_quota(sim, Some(QUOTA_BYTES))?;
         }
+        if limit == CacheLimit::Node {
+            workload.set_second_policy(sim)?;
+        }
 
         // A round without clients ends when the applications have connected and copied its keys.
         workload.shared.lock().add_round(Rules::default());
@@ -209,6 +215,16 @@ impl RedisWorkload {
         })
     }
 
+    fn set_second_policy(&mut self, sim: &mut Simulation) -> Result<(), Violation> {
+        let policies =
+            [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Lfu, EvictionPolicy::VolatileTtl];
+        let policy = policies.choose(&mut self.random).copied();
+        self.retry(sim, "the second policy is set", |server| async move {
+            let name = SECOND_DATABASE.to_string();
+            server.node.namespaces().change(&name, |own| own.eviction = policy).await.ok().map(drop)
+        })
+    }
+
     /// Starts the clients of a new round. Returns how many backups they take.
     fn begin_round(&mut self, cluster: &Cluster, mix: Mix, has_faults: bool) -> usize {
         let Self { random, shared, clients, .. } = self;
@@ -230,7 +246,13 @@ impl RedisWorkload {
             clients.push(Task::spawn(cluster, &mut placement, work));
         }
         if rules.is_full {
-            clients.extend((0..2).map(|_| Task::spawn(cluster, random, clients::fill_cache)));
+            // Under the limit of the nodes, the databases compete for memory with different policies.
+            let other = if cluster.plan.redis == Some(CacheLimit::Node) { SECOND_DATABASE } else { 0 };
+            for database in [0, 0, other] {
+                clients.push(Task::spawn(cluster, random, |server, random| {
+                    clients::fill_cache(server, random, database)
+                }));
+            }
         }
         let backups = if mix == Mix::Sequences { 4 } else { random.random_bool(0.2).into() };
         let shared = shared.clone();
