@@ -2,10 +2,11 @@
 //!
 //! [`load`] generates load in a closed loop (throughput for a number of clients) or an open loop (latency at
 //! a given rate). Each protocol implements [`driver::Driver`], so all share the same load, timing and
-//! reports. [`store`] needs no server.
+//! reports. [`replay`] measures the hit ratio of a cache. [`store`] needs no server.
 
 mod driver;
 mod load;
+mod replay;
 mod report;
 mod schedule;
 mod store;
@@ -13,6 +14,7 @@ mod store;
 use clap::Parser;
 
 use crate::load::arguments::LoadArguments;
+use crate::replay::ReplayArguments;
 use crate::store::StoreCommand;
 
 /// Benchmarks a running server, or Quorate's storage layer.
@@ -21,6 +23,8 @@ use crate::store::StoreCommand;
 enum Arguments {
     /// Generate load against a running server: Quorate, Redis or etcd.
     Load(Box<LoadArguments>),
+    /// Measure the hit ratio of a running server: Quorate, Valkey or Redis.
+    Replay(ReplayArguments),
     /// Benchmark the storage layer in process, without a cluster.
     Store {
         #[command(subcommand)]
@@ -34,6 +38,7 @@ enum Arguments {
 fn main() -> anyhow::Result<()> {
     match Arguments::parse() {
         Arguments::Load(load) => report::write(&load, &driver::run(&load)?),
+        Arguments::Replay(arguments) => replay::run(&arguments),
         Arguments::Store { command, json } => store::run(command, json),
     }
 }

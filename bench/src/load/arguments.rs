@@ -188,12 +188,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, ParseError> {
     strict_duration(text.strip_prefix('+').unwrap_or(text))
 }
 
-fn ratio(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn ratio(text: &str) -> Result<f64, &'static str> {
     let ratio: f64 = text.parse().map_err(|_| "expected a number, such as 0.5")?;
     if (0.0..=1.0).contains(&ratio) { Ok(ratio) } else { Err("the ratio must be from 0.0 to 1.0") }
 }
 
-fn skew(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn skew(text: &str) -> Result<f64, &'static str> {
     let skew: f64 = text.parse().map_err(|_| "expected a number, such as 0.99")?;
     if skew > 0.0 && skew < 1.0 { Ok(skew) } else { Err("the skew must be greater than 0 and less than 1") }
 }

@@ -23,7 +23,7 @@ mod threads;
 mod timer;
 mod window;
 mod worker;
-mod zipf;
+pub(crate) mod zipf;
 
 use std::sync::Arc;
 
