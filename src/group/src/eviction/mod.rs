@@ -380,11 +380,12 @@ impl Evictor {
 
         // The frequency table cannot be resized. It is discarded once the key count has more than doubled,
         // or has fallen below an eighth of a large table's size. A new one is created only near a quota.
-        let fits = self
-            .frequency
-            .read()
-            .as_ref()
-            .map(|frequency| (keys / 2..=FREQUENCY_KEYS_MIN.max(keys * 8)).contains(&frequency.keys()));
+        // A group above its share may grow twice as far, because it may be about to evict what it has
+        // borrowed.
+        let growth_max = if map.bytes() > quotas.share_bytes { 4 } else { 2 };
+        let fits = self.frequency.read().as_ref().map(|frequency| {
+            (keys / growth_max..=FREQUENCY_KEYS_MIN.max(keys * 8)).contains(&frequency.keys())
+        });
         if fits == Some(false) || fits.is_none() && is_near {
             *self.frequency.write() = is_near.then(|| Arc::new(FrequencyTable::for_keys(keys)));
         }

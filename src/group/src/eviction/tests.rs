@@ -226,6 +226,13 @@ fn reads_are_tracked_near_the_share_while_the_group_borrows_memory() {
         cache.evictor.set_share(Some(share), &cache.map);
         assert_eq!(cache.evictor.reads().is_enabled(), is_tracked);
     }
+
+    // The reads are still known after a burst has quadrupled the group.
+    assert!(cache.has("key"));
+    for name in ["a", "b", "c"] {
+        cache.set(name, Expiry::Never, Condition::None);
+    }
+    assert!(cache.evictor.hot_keys(&cache.map).unwrap().has(Position::of(&Key::new(0, b"key").unwrap())));
 }
 
 #[test]
