@@ -29,12 +29,14 @@ pub(crate) struct CheckpointInfo {
     pub(crate) namespace_epoch: u64,
 }
 
-/// The cursor of a page: its start position and the last slot to include. A request must not be repeated,
-/// because each one advances the checkpoint's position within a large value.
+/// The cursor of a page: its start position and the last slot to include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PageRequest {
     pub(crate) from: Position,
     pub(crate) last: Slot,
+    /// The number of the page in the backup, or `None` for an empty page that only keeps the view alive. Each
+    /// request advances the checkpoint's position within a large value, so a repetition must be recognised.
+    pub(crate) number: Option<u64>,
 }
 
 /// Wraps a map in a frozen view from which the backup reads one page per request. `hot` has the recently
@@ -47,15 +49,27 @@ pub(super) fn view(
     base_versions: Vec<SavedSlots>,
 ) -> FrozenView {
     let mut writer = PageWriter::new(chunk_bytes());
+    let mut latest = (None, Bytes::new());
     let encode = move |data: &Frozen, cursor: Bytes| {
-        let PageRequest { from, last } = wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
+        let PageRequest { from, last, number } =
+            wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
+        // Nobody waits for a copy of a request that is older than the latest one.
+        if number.is_some() && number <= latest.0 {
+            return Ok(latest.1.clone());
+        }
+
         let Frozen::Map(map) = data else { return Err(malformed_piece(DecodeError::Invalid("checkpoint"))) };
         let is_hot = |position| hot.as_ref().is_some_and(|hot| hot.has(position));
         let page = writer.page(map, from, last, |slot| base_version(&base_versions, slot), is_hot);
-        Ok(wire::encode(|out| {
+        let encoded = wire::encode(|out| {
             put_value(out, &(page.next, page.keys));
             put_bytes(out, &page.records);
-        }))
+        });
+
+        if number.is_some() {
+            latest = (number, encoded.clone());
+        }
+        Ok(encoded)
     };
     FrozenView::new(Purpose::Backup, group, Frozen::Map(Box::new(map)), encode)
 }

@@ -360,7 +360,13 @@ impl Backups {
         if self.storage.is_draining() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
         }
-        wire::decode(self.requests.views.read_view(view, &request).await?, page).map_err(malformed_piece)
+
+        // A response is also lost between healthy nodes, when their connection changes its route.
+        let mut piece = self.requests.views.read_view(view, &request).await;
+        if piece.as_ref().is_err_and(|error| error.kind == ErrorKind::NoLeader) {
+            piece = self.requests.views.read_view(view, &request).await;
+        }
+        wire::decode(piece?, page).map_err(malformed_piece)
     }
 }
 
@@ -446,7 +452,7 @@ impl ClusterCheckpoint {
         let mut requests = Vec::new();
         for (&group, view) in &self.views {
             if group != current {
-                let request = PageRequest { from: Position::start_of(1), last: 0 };
+                let request = PageRequest { from: Position::start_of(1), last: 0, number: None };
                 requests.push(self.backups.checkpoint_page(view, request));
             }
         }
@@ -456,6 +462,7 @@ impl ClusterCheckpoint {
     /// Sends all pages in order of slot.
     async fn read(self, pages: &mpsc::Sender<Result<BackupPage>>) {
         let mut kept_alive_at = Instant::now();
+        let mut number = 0;
         for SlotRange { first, last, group } in self.spans() {
             let mut from = Some(Position::start_of(first));
             while let Some(start) = from {
@@ -463,7 +470,8 @@ impl ClusterCheckpoint {
                     self.keep_others_alive(group).await;
                     kept_alive_at = Instant::now();
                 }
-                let request = PageRequest { from: start, last };
+                number += 1;
+                let request = PageRequest { from: start, last, number: Some(number) };
                 let started = Instant::now();
                 let before = self.backups.storage.entries_written();
                 let page = self.backups.checkpoint_page(&self.views[&group], request).await;
