@@ -5,6 +5,7 @@ import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import test from "node:test";
+import { rootCertificates } from "node:tls";
 import { inspect, promisify } from "node:util";
 import { Client } from "quorate";
 
@@ -21,10 +22,13 @@ const results = (...list) => ({ status: 200, body: { results: list } });
 
 /** Starts a server that takes one step of the script for each request other than a probe, and repeats the last. */
 async function serve(t, ...script) {
-  const node = { requests: [], connections: 0 };
+  const node = { requests: [], connections: 0, probes: 0, timeMs: CLUSTER_TIME_MS };
   const server = createServer((request, response) => {
-    response.setHeader("X-Quorate-Cluster-Time-Ms", CLUSTER_TIME_MS);
-    if (request.url === "/readyz") return response.end("ok");
+    response.setHeader("X-Quorate-Cluster-Time-Ms", node.timeMs);
+    if (request.url === "/readyz") {
+      node.probes++;
+      return response.end("ok");
+    }
 
     const step = script[node.requests.push(request) - 1] ?? script.at(-1);
     if (typeof step === "function") step(response);
@@ -95,13 +99,75 @@ test("Retry-After delays one endpoint after a 503, and all after a 429", async (
   assert.equal(healthy.requests.length, 1);
 });
 
-test("a write that had expired before it was sent starts again with a new key and time", async (t) => {
-  const node = await serve(t, refusal(410, "request-expired", { "X-Quorate-Cluster-Time-Ms": 9_000_000 }), COUNTED);
-  assert.equal(await connect(t, [node]).increment("n"), 1n);
+/** Stops both clocks. The test moves them by changing the result. */
+function controlClocks(t) {
+  const clocks = { monotonic: 500_000, wall: Date.now() };
+  t.mock.method(performance, "now", () => clocks.monotonic);
+  t.mock.method(Date, "now", () => clocks.wall);
+  return clocks;
+}
 
-  const [[, firstKey, firstTime], [, secondKey, secondTime]] = node.requests.map(identity);
-  assert.notEqual(secondKey, firstKey);
-  assert.ok(firstTime <= CLUSTER_TIME_MS + 7001 && secondTime > 9_000_000, `${firstTime} and ${secondTime}`);
+const validUntil = (node) => Number(node.requests.at(-1).headers["x-quorate-valid-until-ms"]);
+
+test("a write probes first if the estimate of the cluster time is outdated", async (t) => {
+  const clocks = controlClocks(t);
+  const cases = [
+    [60_000, 60_000, false],
+    [0, 999, false],
+    [60_001, 60_000, true],
+    [60_000, 60_001, true],
+    [0, 1000, true],
+    [0, -1000, true],
+    [-1000, 0, true],
+    [-60_001, -60_001, true],
+  ];
+
+  for (const [monotonicMs, wallMs, isOutdated] of cases) {
+    const node = await serve(t, COUNTED);
+    const client = connect(t, [node]);
+    await client.increment("n");
+
+    clocks.monotonic += monotonicMs;
+    clocks.wall += wallMs;
+    node.timeMs = 9_000_000;
+    await client.increment("n");
+
+    const expected = isOutdated ? [2, 9_007_000] : [1, CLUSTER_TIME_MS + monotonicMs + 7000];
+    assert.deepEqual([node.probes, validUntil(node)], expected, `after ${monotonicMs} and ${wallMs} ms`);
+  }
+});
+
+test("an expired write is unknown and is not started again, and its response replaces the estimate", async (t) => {
+  const clocks = controlClocks(t);
+  const increment = (client) => client.increment("n").catch((error) => error);
+  const batch = async (client) => (await client.batch([{ op: "increment", key: "n" }]))[0].error;
+  const cases = [[increment, refusal(410, "request-expired")], [batch, results(problem(410, "request-expired"))]];
+
+  for (const [write, { status, body }] of cases) {
+    // The response is so slow that only its refusal makes the client use its time.
+    const slow = (response) => {
+      clocks.monotonic += 2000;
+      clocks.wall += 2000;
+      response.writeHead(status, { "X-Quorate-Cluster-Time-Ms": 9_000_000 }).end(JSON.stringify(body));
+    };
+    const node = await serve(t, slow, COUNTED);
+    const client = connect(t, [node]);
+
+    const error = await write(client);
+    assert.deepEqual([error.type, error.outcome, node.requests.length], ["request-expired", "unknown", 1]);
+    assert.equal(await client.increment("n"), 1n);
+    assert.equal(validUntil(node), 9_009_000);
+  }
+});
+
+test("a client with a CA sends nothing in clear text", async (t) => {
+  const [node, ca] = [await serve(t, COUNTED), rootCertificates[0]];
+  const client = connect(t, [node], { ca, token: "hunter2", timeoutMs: 200 });
+  await assert.rejects(client.get("a"), { name: "ConnectionError" });
+  assert.deepEqual([node.requests.length, node.probes], [0, 0]);
+
+  const endpoints = ["https://node1", "http://node2"];
+  assert.throws(() => new Client({ endpoints, ca }), { name: "TypeError", message: /node2.*https/ });
 });
 
 test("a batch keeps settled results, and reports the outcome of each write over all attempts", async (t) => {

@@ -49,6 +49,11 @@ test("a bare host means port 7070, and a URL means the port of its scheme", () =
   for (const [text, url] of Object.entries(urls)) assert.equal(new Endpoint(text).url, url);
 });
 
+test("a bare host means https on port 7070 if TLS is required", () => {
+  const urls = { node1: "https://node1:7070", "node1:80": "https://node1:80", "node1:443": "https://node1:443" };
+  for (const [text, url] of Object.entries(urls)) assert.equal(new Endpoint(text, { requiresTls: true }).url, url);
+});
+
 test("an invalid option is refused without showing a secret", () => {
   const endpoints = ["http://u:secret@a", "secret@a", "http://u:secret#@a", "a?t=secret", "a#secret", "ftp://a", ""];
   const options = [...endpoints.map((text) => ({ endpoints: text })), "http://ann:secret@a", { token: "secret\n" }];

@@ -25,6 +25,7 @@ export class Attempt {
   /** The time from which silence counts. It is in the future while the server may be busy with the request. */
   silentSince: number;
   readonly #sentAt = performance.now();
+  readonly #sentAtWall = Date.now();
   #outgoing: ClientRequest | undefined;
 
   /** `waitMs` is the time for which the server may wait on purpose. */
@@ -77,8 +78,8 @@ export class Attempt {
 
     const time = `${headers["x-quorate-cluster-time-ms"]}`;
     const clusterTimeMs = /^\d+$/.test(time) ? Number(time) : undefined;
-    const [sentAt, durationMs] = [this.#sentAt, performance.now() - this.#sentAt];
-    return { status, headers, body, events, endpoint: this.endpoint, sentAt, durationMs, clusterTimeMs };
+    const times = { sentAt: this.#sentAt, sentAtWall: this.#sentAtWall, durationMs: performance.now() - this.#sentAt };
+    return { status, headers, body, events, endpoint: this.endpoint, clusterTimeMs, ...times };
   }
 
   /**

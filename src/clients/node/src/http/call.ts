@@ -61,7 +61,7 @@ export interface Plan extends Limits {
 }
 
 /** The response that has ended a call, which may be a refusal. `outcome` covers all attempts of a write. */
-export type Reply = { response: Response; outcome: Outcome | undefined; attempts: number };
+export type Reply = { response: Response; outcome: Outcome | undefined };
 
 /**
  * What one call has experienced at one endpoint: the number of attempts, the end of the wait that a 503 has requested,
@@ -312,12 +312,12 @@ class Call {
     const outcome = this.#end();
     // A refusal that is stored under the idempotency key is the result of all attempts, so its outcome is the call's.
     const isSettledRefusal = outcome && isStored(response) && !isSuccess(response);
-    this.resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome, attempts: this.#attempts });
+    this.resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome });
   }
 
   #fail(): void {
     const outcome = this.#end();
-    if (this.#refusal) return this.resolve({ response: this.#refusal, outcome, attempts: this.#attempts });
+    if (this.#refusal) return this.resolve({ response: this.#refusal, outcome });
 
     const elapsedMs = Math.round(performance.now() - this.#startedAt);
     const details = { outcome, cause: this.#networkError?.cause };

@@ -97,7 +97,7 @@ export class Discovery {
   #endpointAt(url: string, clusterId: string): Endpoint | undefined {
     let endpoint: Endpoint;
     try {
-      endpoint = new Endpoint(url, clusterId);
+      endpoint = new Endpoint(url, { clusterId });
     } catch {
       return undefined;
     }

@@ -8,7 +8,7 @@ import { ClusterClock } from "./clock.js";
 import { Connections, type Request } from "./connections.js";
 import { Discovery } from "./discovery.js";
 import { Endpoint } from "./endpoint.js";
-import { type Body, isSuccess, problemError, problemType, type Response } from "./response.js";
+import { type Body, isSuccess, problemError, type Response } from "./response.js";
 import { secureContext } from "./tls.js";
 import type { CallOptions, ClientOptions } from "./types.js";
 import { keyLocation, percentEncode } from "./values.js";
@@ -63,7 +63,8 @@ export class Dispatcher {
     if (!Array.isArray(urls) || urls.length === 0 || urls.some((url) => typeof url !== "string")) {
       throw new TypeError("invalid endpoints: expected a string, or an array of at least one string");
     }
-    this.#given = urls.map((url) => new Endpoint(url));
+    const requiresTls = options.ca !== undefined || options.cert !== undefined;
+    this.#given = urls.map((url) => new Endpoint(url, { requiresTls }));
 
     // Loading the CAs now keeps that time out of the first call.
     const context = secureContext(options);
@@ -117,20 +118,14 @@ export class Dispatcher {
     const timeoutMs = Math.min(limits.timeoutMs, WRITE_TIMEOUT_MAX_MS);
     const deadline = limits.deadline - (limits.timeoutMs - timeoutMs) + (message.waitMs ?? 0);
     const plan = { ...this.#plan(message, { ...limits, timeoutMs, deadline }), isWrite: true };
-    const { clock } = this.#shared;
 
-    for (let isRestart = false; ; isRestart = true) {
-      const validUntil = (clock.at(deadline) ?? (await this.#learnClusterTime(plan))) + VALIDITY_MARGIN_MS;
-      const headers = {
-        ...plan.request.headers,
-        "Idempotency-Key": randomBytes(16).toString("hex"),
-        "X-Quorate-Valid-Until-Ms": `${validUntil}`,
-      };
-
-      const reply = await execute(this.#shared, { ...plan, request: { ...plan.request, headers } });
-      if (isRestart || !hadExpiredWhenSent(reply, validUntil)) return reply;
-      clock.set(reply.response);
-    }
+    const clusterDeadline = this.#shared.clock.at(deadline) ?? (await this.#learnClusterTime(plan));
+    const headers = {
+      ...plan.request.headers,
+      "Idempotency-Key": randomBytes(16).toString("hex"),
+      "X-Quorate-Valid-Until-Ms": `${clusterDeadline + VALIDITY_MARGIN_MS}`,
+    };
+    return execute(this.#shared, { ...plan, request: { ...plan.request, headers } });
   }
 
   /** Sends a write that has no idempotency key to a node that has just responded to a probe. */
@@ -190,13 +185,4 @@ export class Dispatcher {
   #endpointsFor(key: Buffer | undefined): Endpoint[] {
     return this.#discovery?.endpointsFor(key) ?? this.#given;
   }
-}
-
-/**
- * Returns whether a write's only attempt had expired before it was sent. That happens if the monotonic clock has stood
- * still, as on a sleeping laptop. No node can have executed such a write, so it is safe to start it again.
- */
-function hadExpiredWhenSent({ response, attempts }: Reply, validUntil: number): boolean {
-  const { clusterTimeMs = 0, durationMs } = response;
-  return attempts === 1 && problemType(response) === "request-expired" && clusterTimeMs - durationMs > validUntil;
 }

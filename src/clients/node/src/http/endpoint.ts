@@ -11,6 +11,8 @@ export class Endpoint {
   readonly port: number;
   /** The path before every route. */
   readonly prefix: string;
+  /** The id that a discovered address must show. */
+  readonly clusterId: string | undefined;
   /** Whether the address may get calls. A discovered address must first show the id of its cluster. */
   isTrusted: boolean;
   /** When the latest reason to avoid the address occurred. */
@@ -20,23 +22,27 @@ export class Endpoint {
   /**
    * An address from the client's options has no `clusterId`. One that was discovered in the cluster's topology may
    * belong to another cluster, so it has the id that it must show in a response before it is trusted.
+   *
+   * A client with a CA or a client certificate `requiresTls`, because its user expects the token to be encrypted.
    */
-  constructor(text: string, readonly clusterId?: string) {
+  constructor(text: string, { clusterId, requiresTls }: { clusterId?: string; requiresTls?: boolean } = {}) {
     const hasScheme = text.includes("://");
-    const full = hasScheme ? text : `http://${text}`;
+    const full = hasScheme ? text : `${requiresTls ? "https" : "http"}://${text}`;
     if (/[@?#]/.test(text)) throw refuse(text, "no user, password, query or fragment; a token has its own option");
     if (/\s/.test(text) || !URL.canParse(full)) throw refuse(text, "HOST, HOST:PORT or a URL with http or https");
 
     const url = new URL(full);
     if (url.protocol !== "http:" && url.protocol !== "https:") throw refuse(text, "the scheme http or https");
+    if (requiresTls && url.protocol === "http:") throw refuse(text, "https, because the option ca or cert is set");
 
-    // `URL` drops the port 80, so the text shows whether a bare host has a port.
+    // `URL` drops the scheme's default port, so the text shows whether a bare host has a port.
     this.isTls = url.protocol === "https:";
     const isBareHost = !hasScheme && !/^[^/]*:\d+(\/|$)/.test(text);
     this.port = Number(url.port || (isBareHost ? DEFAULT_PORT : this.isTls ? 443 : 80));
     this.host = url.hostname.replace(/^\[|\]$/g, "");
     this.prefix = url.pathname.replace(/\/+$/, "");
     this.url = `${url.protocol}//${url.hostname}:${this.port}${this.prefix}`;
+    this.clusterId = clusterId;
     this.isTrusted = clusterId === undefined;
   }
 

@@ -20,6 +20,8 @@ export interface Response extends Result {
   endpoint: Endpoint;
   /** When the request was started, in milliseconds of `performance.now()`. */
   sentAt: number;
+  /** The same moment, in milliseconds of `Date.now()`. */
+  sentAtWall: number;
   durationMs: number;
   /** The node's reading of the cluster's replicated clock, if the response has one. */
   clusterTimeMs: number | undefined;
@@ -51,8 +53,16 @@ export function isTransient(status: number, type: string | undefined): boolean {
   return TRANSIENT_STATUSES.includes(status) && type !== "origin-failed";
 }
 
+/** Returns whether a write has arrived after its validity had ended. */
+export function isExpired(result: Result): boolean {
+  return problemType(result) === "request-expired";
+}
+
 /** Returns the outcome of the one attempt that got this refusal. */
 export function outcomeOf(result: Result): Outcome {
+  // A proxy may have sent an earlier copy of the attempt, which the cluster has executed and forgotten.
+  if (isExpired(result)) return "unknown";
+
   const { outcome } = result.body;
   if (problemType(result) && (outcome === "not_applied" || outcome === "unknown")) return outcome;
   return result.status >= 300 && result.status < 500 ? "not_applied" : "unknown";
