@@ -34,6 +34,17 @@ type response struct {
 	mayBeApplied bool
 }
 
+// hasExpiredWrite reports whether the request, or an operation of its batch, was refused with ErrRequestExpired.
+func (r *response) hasExpiredWrite() bool {
+	results, _ := r.body.([]opResult)
+	for _, result := range results {
+		if result.refusal != nil && result.refusal.Kind == ErrRequestExpired {
+			return true
+		}
+	}
+	return r.refusal != nil && r.refusal.Kind == ErrRequestExpired
+}
+
 // attempt is one HTTP request. Its goroutine sets response or err, and then passes it to the call.
 type attempt struct {
 	target *target

@@ -337,7 +337,7 @@ func (c *call) settles(a *attempt) bool {
 	c.wasSent = true
 	c.updateHealth(response)
 	if response.clusterTimeMs != 0 {
-		c.client.clock.observe(response.clusterTimeMs, a.start)
+		c.client.clock.observe(response)
 	}
 
 	if !c.isFinal(response) {

@@ -115,24 +115,6 @@ func TestOnlyA503LetsTheCallUseOtherEndpointsAtOnce(t *testing.T) {
 	}
 }
 
-func TestWriteThatHadExpiredBeforeItWasSentStartsAgainOnce(t *testing.T) {
-	expiredAt := func(time string) http.HandlerFunc {
-		return refuse(410, ErrRequestExpired, ErrUnknownOutcome, headerClusterTime, time)
-	}
-	node := newNode(t, expiredAt("5000000"), expiredAt("9000000"))
-	_, err := newClient(t, Options{}, node).Increment(background, "n", 1)
-	failsWith(t, err, ErrRequestExpired)
-
-	requests := node.received()
-	equal(t, "the attempts", len(requests), 2)
-	equal(t, "the start of the new validity", requests[1].header.Get(headerValidUntil)[:3], "500")
-
-	node = newNode(t, breakConnection, expiredAt("5000000"))
-	_, err = newClient(t, Options{}, node).Increment(background, "n", 1)
-	failsWith(t, err, ErrRequestExpired, ErrUnknownOutcome)
-	equal(t, "the attempts if an earlier one may have been applied", len(node.received()), 2)
-}
-
 func TestChangeOfVotersIsRetriedOnlyIfItWasNotApplied(t *testing.T) {
 	node := newNode(t, refuse(503, ErrNoLeader, ErrNotApplied), breakConnection)
 	err := newClient(t, Options{}, node).RemoveVoter(background, 1, 3)

@@ -37,6 +37,7 @@ type Options struct {
 	// Token authenticates the client.
 	Token Token
 	// TLS has the CAs (RootCAs) and the client certificate for https. By default, the system's CAs are trusted.
+	// If it is set, an endpoint without a scheme uses https, and an http endpoint is refused.
 	TLS *tls.Config
 	// Timeout is the time for a call, with all its attempts. The default is 5 seconds.
 	Timeout time.Duration
@@ -87,11 +88,19 @@ func New(options Options) (*Client, error) {
 		options.Endpoints = []string{defaultEndpoint}
 	}
 
+	defaultScheme := "http"
+	if options.TLS != nil {
+		defaultScheme = "https"
+	}
+
 	c := &Client{options: options}
 	for _, text := range options.Endpoints {
-		base, err := parseEndpoint(text)
+		base, err := parseEndpoint(text, defaultScheme)
 		if err != nil {
 			return nil, err
+		}
+		if options.TLS != nil && !strings.HasPrefix(base, "https:") {
+			return nil, invalid("the endpoint %q is not encrypted, but Options.TLS is set; use https", text)
 		}
 		if c.givenEndpoint(base) == nil {
 			c.given = append(c.given, &endpoint{base: base})

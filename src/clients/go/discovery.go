@@ -132,7 +132,7 @@ func (c *Client) newTopology(body topologyBody) *topology {
 	for _, node := range body.Nodes {
 		next.everyNodeLeads = next.everyNodeLeads && leaders[node.ID]
 
-		base, err := parseEndpoint(node.URL)
+		base, err := parseEndpoint(node.URL, "http")
 		if err != nil || (needsTLS && !strings.HasPrefix(base, "https:")) {
 			continue
 		}

@@ -22,8 +22,9 @@ type endpoint struct {
 	verified     bool
 }
 
-// parseEndpoint returns the base URL of an endpoint, without the default port of its scheme.
-func parseEndpoint(text string) (string, error) {
+// parseEndpoint returns the base URL of an endpoint, without the default port of its scheme. An endpoint that is
+// written without a scheme gets defaultScheme.
+func parseEndpoint(text, defaultScheme string) (string, error) {
 	// This error does not quote the endpoint, because each of these parts may contain a secret.
 	if strings.ContainsAny(text, "@?#") {
 		return "", invalid("an endpoint must not have a user, a password, a query or a fragment; " +
@@ -32,7 +33,7 @@ func parseEndpoint(text string) (string, error) {
 
 	full, hasScheme := text, strings.Contains(text, "://")
 	if !hasScheme {
-		full = "http://" + text
+		full = defaultScheme + "://" + text
 	}
 	parsed, err := url.Parse(full)
 	if err != nil || (parsed.Scheme != "http" && parsed.Scheme != "https") || parsed.Hostname() == "" ||

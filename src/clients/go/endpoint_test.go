@@ -1,6 +1,8 @@
 package quorate
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -17,7 +19,7 @@ func TestEndpointForms(t *testing.T) {
 		"https://node1:80":                   "https://node1:80",
 		"https://cache.example.com/quorate/": "https://cache.example.com/quorate",
 	} {
-		base, err := parseEndpoint(text)
+		base, err := parseEndpoint(text, "http")
 		succeeds(t, err)
 		equal(t, text, base, expected)
 	}
@@ -43,6 +45,23 @@ func TestTokenIsNeverPrinted(t *testing.T) {
 	for _, subject := range []any{options, newClient(t, options), struct{ hidden Options }{options}, err, string(encoded)} {
 		if text := fmt.Sprintf("%v %+v %#v %s", subject, subject, subject, subject); strings.Contains(text, "secret") {
 			t.Errorf("the token appears in %s", text)
+		}
+	}
+}
+
+func TestClientWithTLSNeverUsesHTTP(t *testing.T) {
+	for _, config := range []*tls.Config{{RootCAs: x509.NewCertPool()}, {Certificates: []tls.Certificate{{}}}} {
+		client := newClient(t, Options{TLS: config, Endpoints: []string{"a", "b:80", "c:443", "https://d"}})
+		var bases []string
+		for _, given := range client.given {
+			bases = append(bases, given.base)
+		}
+		equal(t, "the endpoints", bases, []string{"https://a:7070", "https://b:80", "https://c", "https://d"})
+		equal(t, "the default endpoint", newClient(t, Options{TLS: config}).given[0].base, "https://127.0.0.1:7070")
+
+		for _, text := range []string{"http://b", "HTTP://b:443"} {
+			_, err := New(Options{TLS: config, Endpoints: []string{"https://a", text}})
+			failsWith(t, err, ErrInvalid)
 		}
 	}
 }

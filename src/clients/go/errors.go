@@ -171,6 +171,10 @@ func (p problem) toError(status int, header http.Header) *Error {
 	if p.Outcome == ErrNotApplied || (p.Outcome == "" && status >= 300 && status < 500) {
 		e.Outcome = ErrNotApplied
 	}
+	// A proxy may have sent an earlier copy of an expired write, while that was still valid.
+	if e.Kind == ErrRequestExpired {
+		e.Outcome = ErrUnknownOutcome
+	}
 
 	switch status {
 	case 408, 429, 500, 502, 503, 504:

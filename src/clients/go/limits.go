@@ -23,6 +23,10 @@ const (
 	validityMargin = 2 * time.Second
 	// clockSampleMax is the longest round trip whose response replaces the client's estimate of the cluster's clock.
 	clockSampleMax = time.Second
+	// clockAgeMax is the age, by the monotonic or the wall clock, above which that estimate is outdated.
+	clockAgeMax = time.Minute
+	// clockDivergenceMax is the difference between those two ages at which the estimate is outdated too.
+	clockDivergenceMax = time.Second
 	// pathKeyBytesMax is the longest key that travels in the URL. A longer one travels in a header.
 	pathKeyBytesMax = 1024
 

@@ -178,11 +178,10 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 }
 
 // doIdempotent gives a write its idempotency key and its validity, and makes the call. The validity is the
-// cluster time (the cluster's replicated clock) after which no node may execute the write. If the cluster
-// time is not known yet, a probe fetches it first.
+// cluster time (the cluster's replicated clock) after which no node may execute the write. If the estimate
+// of the cluster time is missing or outdated, a probe fetches it first.
 func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Duration) (*response, error) {
-	deadline, _ := ctx.Deadline()
-	if _, known := c.clock.at(deadline); !known {
+	if c.clock.needsSample(time.Now()) {
 		if _, err := c.probe(ctx, c.preference(r.routingKey)); errors.Is(err, ErrCanceled) {
 			return nil, withOutcome(err, ErrUnknownOutcome)
 		} else if err != nil {
@@ -190,29 +189,16 @@ func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Dura
 		}
 	}
 
-	for isRestart := false; ; isRestart = true {
-		key, err := randomID()
-		if err != nil {
-			return nil, err
-		}
-		deadlineMs, _ := c.clock.at(deadline)
-		validUntilMs := deadlineMs + validityMargin.Milliseconds()
-		r.header.Set(headerIdempotency, key)
-		r.header.Set(headerValidUntil, strconv.FormatInt(validUntilMs, 10))
-
-		call := c.newCall(r, timeout)
-		response, err := call.run(ctx)
-		if isRestart || call.attempts != 1 || response == nil || !errors.Is(err, ErrRequestExpired) {
-			return response, err
-		}
-
-		// The monotonic clock can stand still, as on a sleeping laptop. If the only attempt had expired before it
-		// was sent, no node can execute it, so the write can start again with a new key.
-		if response.clusterTimeMs-milliseconds(time.Since(response.sentAt)) <= validUntilMs {
-			return response, err
-		}
-		c.clock.set(response.clusterTimeMs, response.sentAt)
+	key, err := randomID()
+	if err != nil {
+		return nil, err
 	}
+	deadline, _ := ctx.Deadline()
+	validUntilMs := c.clock.at(deadline) + validityMargin.Milliseconds()
+	r.header.Set(headerIdempotency, key)
+	r.header.Set(headerValidUntil, strconv.FormatInt(validUntilMs, 10))
+
+	return c.newCall(r, timeout).run(ctx)
 }
 
 // probe returns the first of the endpoints that responds with the cluster time.
