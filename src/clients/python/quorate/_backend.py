@@ -65,10 +65,6 @@ class Backend(ABC):
         """Reads a key, and waits at the server while another caller has its lease."""
 
     @abstractmethod
-    async def discard(self, values: Mapping[Key, bytes]) -> None:
-        """Deletes the keys that still have these values, which the serializer has refused."""
-
-    @abstractmethod
     async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
         """Stores the results of loads, and returns whether each was accepted. That ends their leases."""
 

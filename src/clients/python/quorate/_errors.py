@@ -93,6 +93,10 @@ class RequestExpired(Refused):
     """A write has arrived after its validity (the time for which the client allowed its execution) had ended."""
 
 
+class DecodeError(Error):
+    """The serializer cannot read a cached value, which is left unchanged. `__cause__` is the serializer's error."""
+
+
 class WaitTimeout(Error):
     """Another caller was still loading the key when `wait` had elapsed."""
 

@@ -67,6 +67,11 @@ class Settings:
         self.serializer: Serializer = options.get("serializer", json)
 
     def dumps(self, value: object) -> bytes:
+        if self.serializer is json:
+            text = json.dumps(value, allow_nan=False)
+            check_dict_keys(value)
+            return text.encode()
+
         data = self.serializer.dumps(value)
         return data.encode() if isinstance(data, str) else data
 
@@ -74,6 +79,20 @@ class Settings:
         if data is None:
             return None
         return _json_or_raw(data) if self.serializer is json else self.serializer.loads(data)
+
+
+def check_dict_keys(value: object) -> None:
+    """Refuses a key that `json` would silently turn into a string. Encode the value first, which rules out a cycle."""
+    pending = [value]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, dict):
+            for key in item:
+                if not isinstance(key, str):
+                    raise TypeError(f"invalid dict key {key!r} in a value: JSON needs a str, not {type(key).__name__}")
+            pending.extend(item.values())
+        elif isinstance(item, (list, tuple)):
+            pending.extend(item)
 
 
 def _json_or_raw(data: bytes) -> Any:

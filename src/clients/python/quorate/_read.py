@@ -16,7 +16,7 @@ from time import monotonic
 from typing import Any
 
 from ._backend import Backend, Fill
-from ._errors import CacheUnavailable, WaitTimeout
+from ._errors import CacheUnavailable, DecodeError, WaitTimeout
 from ._options import Key, Settings, Tags, distinct_tags
 
 _log = logging.getLogger("quorate")
@@ -72,8 +72,6 @@ class Read:
     tags: Callable[[Any], Tags]
     values: dict[Key, Any] = field(default_factory=dict)
     leases: dict[Key, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
-    unreadable: dict[Key, bytes] = field(default_factory=dict)  # The latest reads that the serializer has refused.
-    discarded: set[Key] = field(default_factory=set)  # The keys whose unreadable value this call has deleted.
 
     async def request(self, keys: list[Key]) -> dict[Key, Any]:
         """Reads the keys. Each reply is an exception, or a pair of the data and a token.
@@ -94,9 +92,6 @@ class Read:
                 # Loading comes before waiting, so that overlapping batches cannot wait for each other.
                 if self.leases:
                     await self._load_and_fill()
-                if self.unreadable:
-                    replies = await self._discard_unreadable()
-                    continue
                 # A loader that reads its own key would wait for itself.
                 own = _loading.get()
                 await self._load_uncached([k for k in keys if k not in self.values and (self.backend.scope, k) in own])
@@ -117,20 +112,11 @@ class Read:
         if keys:
             self.values |= {key: self.settings.loads(data) for key, data in (await self._load(keys)).items()}
 
-    async def _discard_unreadable(self) -> dict[Key, Any]:
-        """Deletes the values that the serializer has refused, unless they have changed, and reads their keys again.
-
-        If a key is unreadable for the second time, it is loaded without being cached.
-        """
-        unreadable, self.unreadable = self.unreadable, {}
-        await self._load_uncached([key for key in unreadable if key in self.discarded])
-        keys = [key for key in unreadable if key not in self.discarded]
-        self.discarded.update(keys)
-        await self.backend.discard({key: unreadable[key] for key in keys})
-        return await self.request(keys)
-
     def _record(self, replies: dict[Key, Any]) -> Exception | None:
-        """Records the leases and values in the replies to reads, and returns the most serious error among them."""
+        """Records the leases and values in the replies to reads, and returns the most serious error among them.
+
+        A value that the serializer refuses raises DecodeError, because a load might replace another program's data.
+        """
         results = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
         self.leases |= {key: token for key, (_, token) in results.items() if token}
         for key, (data, token) in results.items():
@@ -140,9 +126,8 @@ class Read:
                 try:
                     self.values[key] = self.settings.loads(data)
                 except Exception as error:
-                    _log.warning("the value of %r cannot be deserialized, so it counts as a miss: %r", key, error)
-                    if not token:
-                        self.unreadable[key] = data
+                    message = f"the value of {key!r} cannot be deserialized: delete it, or use another serializer"
+                    raise DecodeError(message) from error
         errors = [reply for reply in replies.values() if isinstance(reply, Exception)]
         return min(errors, key=lambda error: isinstance(error, CacheUnavailable), default=None)
 

@@ -59,9 +59,6 @@ class RedisBackend(Backend):
     async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Any:
         return await self._send("CACHE.GET", key, "FILL", settings.lease_ms, "WAIT", wait_ms)
 
-    async def discard(self, values: Mapping[Key, bytes]) -> None:
-        await self._batch([("DELEX", key, "IFEQ", data) for key, data in values.items()])
-
     async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
         replies = await self._batch([_fill_command(fill, settings) for fill in fills])
         return [reply if isinstance(reply, Exception) else reply == b"OK" for reply in replies]

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import math
 import multiprocessing
 import os
 import pickle
@@ -54,6 +55,31 @@ class SyncTests(unittest.TestCase):
                 self.client.set(self.key, data)
                 self.assertEqual(self.cache.get_or_load(self.key, fail), expected)
                 self.assertEqual(self.client.get(self.key), data)
+
+    def test_value_that_the_serializer_cannot_read_is_an_error_and_is_kept(self):
+        cache = quorate.Cache(self.client, serializer=pickle, lease=LEASE_SECONDS)
+        missing = uuid.uuid4().hex
+        self.client.set(self.key, b"\xff", ex=60)
+        for options in [{}, {"fail_open": True}, {"refresh": 600}]:
+            with self.subTest(**options):
+                with self.assertRaisesRegex(quorate.Error, self.key) as raised:
+                    cache.get_or_load(self.key, fail, **options)
+                self.assertIsInstance(raised.exception, quorate.DecodeError)
+                self.assertIsInstance(raised.exception.__cause__, pickle.UnpicklingError)
+                with self.assertRaises(quorate.DecodeError):
+                    cache.get_or_load_many([missing, self.key], lambda keys: fail(), **options)
+                self.assertEqual(self.client.get(self.key), b"\xff")
+        self.assertEqual(cache.get_or_load(missing, lambda: 1, wait=0), 1, "no lease is left behind")
+
+    def test_list_is_an_error_and_is_kept(self):
+        self.client.rpush(self.key, "a")
+        self.assertRaisesRegex(redis.ResponseError, "WRONGTYPE", self.cache.get_or_load, self.key, fail)
+        self.assertEqual(self.client.lrange(self.key, 0, -1), [b"a"])
+
+    def test_value_that_json_would_change_is_refused(self):
+        for value in [[math.nan], math.inf, {1}, {1: "a", "1": "b"}]:
+            with self.subTest(value), self.assertRaises((TypeError, ValueError)):
+                self.cache.get_or_load(uuid.uuid4().hex, lambda value=value: value)
 
     def test_keyboard_interrupt_releases_the_lease(self):
         def interrupt():

@@ -51,9 +51,6 @@ class HttpBackend(Backend):
         )
         return reply
 
-    async def discard(self, values: Mapping[Key, bytes]) -> None:
-        raise AssertionError("a value that was read over HTTP has already been parsed, so it is never unreadable")
-
     async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
         return await self._call_each(fills, lambda transport, fill: leases.fill(transport, fill, settings))
 
