@@ -133,8 +133,8 @@ class Client(BaseCache):
     ) -> Written:
         """Stores a str, bytes or any other JSON value, and replaces the tags of the key.
 
-        Without `ttl`, the key gets the namespace's default TTL, or with `keep_ttl` keeps its own. `math.inf` means no
-        expiry. At most one condition can be given, and VersionMismatch is raised if it is false.
+        Without `ttl`, the key gets the namespace's default TTL, or with `keep_ttl` or `lock` keeps its own. `math.inf`
+        means no expiry. At most one condition can be given, and VersionMismatch is raised if it is false.
         """
         operation = Put(
             key,

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import multiprocessing
 import os
 import signal
@@ -106,6 +107,39 @@ class SyncTests(unittest.TestCase):
             self.assertRaises(KeyboardInterrupt, client.get, self.key)
             self.assertEqual(rest.result(), b"")
 
+    def test_fenced_write_without_a_ttl_keeps_that_of_the_key(self):
+        client, key = self.client, self.key
+        with client.lock(key) as lock:
+            writes = {
+                "lock.set": lambda: lock.set(key, 2),
+                "set": lambda: client.set(key, 2, lock=lock),
+                "compare_and_swap": lambda: client.compare_and_swap(key, client.get(key).version, 2, lock=lock),
+                "increment": lambda: client.increment(key, lock=lock),
+            }
+            for name, write in writes.items():
+                with self.subTest(name):
+                    client.set(key, 1, ttl=600)
+                    write()
+                    self.assertEqual(client.get(key).value, 2)
+                    self.assertIsNotNone(client.get(key).expires_in_ms)
+
+            client.set(key, 3, ttl=math.inf, lock=lock)
+            self.assertIsNone(client.get(key).expires_in_ms)
+
+    def test_value_that_json_would_change_is_refused(self):
+        client, key = self.client, self.key
+        for value in [[math.nan], math.inf, {1}, [b"a"], "\ud800", {1: "a", "1": "b"}, [{"a": ({None: 1},)}]]:
+            with self.subTest(ascii(value)):
+                self.assertRaises((TypeError, ValueError), client.get_or_load, key, lambda value=value: value, wait=0)
+                self.assertRaises((TypeError, ValueError), client.set, key, value)
+                self.assertRaises((TypeError, ValueError), client.batch, [quorate.Set(key, value)])
+                self.assertIsNone(client.get(key))
+
+    def test_numbers_keep_their_type_and_digits(self):
+        for value in [2.5e16, 2.0**53 + 2, 1.0, 2**53 + 1, [2**70 + 1, 2.5e16]]:
+            self.client.set(self.key, value)
+            self.assertEqual(repr(self.client.get(self.key).value), repr(value))
+
     def test_write_with_a_lost_lock_is_refused(self):
         with self.client.lock(f"{self.key}/é") as lock:
             self.assertEqual(self.client.increment(self.key, lock=lock), 1)
@@ -133,6 +167,21 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
             with self.assertRaises(quorate.Timeout) as raised:
                 await client.delete(self.key)
         self.assertEqual(raised.exception.outcome, "unknown")
+
+    async def test_deadlines_of_callers_do_not_open_the_circuit_breaker(self):
+        await self.client.set(self.key, "cached")
+        for _ in range(10):
+            with self.assertRaises(TimeoutError):
+                async with asyncio.timeout(0):
+                    await self.client.get_or_load(self.key, self.fail, fail_open=True)
+        self.assertEqual(await self.client.get_or_load(self.key, self.fail, fail_open=True), "cached")
+
+    async def test_lock_is_released_although_its_release_is_cancelled(self):
+        with self.assertRaises(TimeoutError):
+            async with asyncio.timeout(None) as deadline, self.client.lock(self.key, ttl=600):
+                deadline.reschedule(0)
+        async with self.client.lock(self.key, wait=DEADLINE_SECONDS):
+            pass
 
     async def test_watch_survives_a_cancelled_wait_and_continues_after_a_cursor(self):
         async with asyncio.timeout(DEADLINE_SECONDS):

@@ -2,6 +2,7 @@
 
 import json
 import unittest
+from unittest import mock
 
 import quorate
 from quorate._http import refusals
@@ -15,7 +16,7 @@ from quorate._http.topology import Topology, slot_of
 
 
 def response(status, document=None, headers=None):
-    return Response(status, headers or {}, json.dumps(document).encode(), sent_at=0, seconds=0)
+    return Response(status, headers or {}, json.dumps(document).encode(), sent_at=0, sent_at_wall=0, seconds=0)
 
 
 def problem(status, name, **fields):
@@ -32,6 +33,16 @@ class EndpointTests(unittest.TestCase):
             "https://node1/quorate/": "https://node1:443/quorate",
         }
         self.assertEqual({text: parse_endpoint(text) for text in cases}, cases)
+
+    @mock.patch("ssl.create_default_context")
+    def test_ca_or_client_certificate_requires_https(self, _):
+        for options in [{"ca_file": "ca.pem"}, {"cert_file": "client.pem"}]:
+            with self.subTest(**options):
+                client = quorate.Client(["a", "b:80", "https://c"], **options)
+                self.assertIn("['https://a:7070', 'https://b:80', 'https://c:443']", repr(client))
+                self.assertIn("https://127.0.0.1:7070", repr(quorate.Client(**options)))
+                with self.assertRaisesRegex(ValueError, "invalid endpoint 'HTTP://b'.*https"):
+                    quorate.Client(["https://a", "HTTP://b"], **options)
 
     def test_invalid_endpoint_is_refused_without_its_credentials(self):
         for text in ["", "a b", "a:0", "a:x", "::1", "redis://a", "http://u:secret@a", "a?secret", "a#secret"]:
@@ -112,7 +123,7 @@ class OutcomeTests(unittest.TestCase):
     def test_batch_keeps_settled_results_and_remembers_unknown_outcomes(self):
         busy = problem(503, "no-leader", outcome="not_applied")
         full = problem(507, "quota-exceeded", outcome="not_applied")
-        batch = BatchResults([quorate.Increment(key) for key in "abc"])
+        batch = BatchResults([quorate.Increment(key) for key in "abc"], on_expired=self.fail)
         with self.assertRaises(Incomplete):
             batch.add(response(200, {"results": [{"status": 200, "value": 1}, problem(504, "timeout"), busy]}))
         batch.add(response(200, {"results": [busy, full, full]}))

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
@@ -76,6 +77,10 @@ async def get(transport: Transport, key: Key) -> Entry | None:
 
 
 async def write(transport: Transport, operation: Put | Delete | Increment | Touch, fence: Fence | None) -> Any:
+    # A fenced write without a TTL keeps that of the key.
+    if fence is not None and isinstance(operation, Put) and operation.ttl is None:
+        operation = replace(operation, keep_ttl=True)
+
     method = {Put: "PUT", Delete: "DELETE"}.get(type(operation), "PATCH")
     request = key_request(
         transport, method, operation.key, lambda response: encoding.read_success(operation, response.json())
@@ -121,7 +126,7 @@ async def batch(transport: Transport, operations: list[Operation]) -> list[Resul
     if not operations:
         return []
 
-    results = BatchResults(operations)
+    results = BatchResults(operations, on_expired=transport.clock.reset)
     fields = [encoding.operation_fields(operation, transport.options.namespace) for operation in operations]
     request = Request(_kind_of(operations), "POST", hedged_target(transport, "/v1/batch"), results.add)
     request.body = encoding.to_json({"operations": fields})

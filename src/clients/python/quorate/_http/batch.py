@@ -4,9 +4,9 @@ The whole batch is sent again while an operation has a transient refusal. A writ
 every later attempt would repeat: a success, or a refusal that the cluster has stored under the idempotency key.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from .._errors import Refused, TransientRefusal
+from .._errors import Refused, RequestExpired, TransientRefusal
 from .._types import Get, Operation, Result
 from . import encoding
 from .call import Incomplete
@@ -14,8 +14,10 @@ from .messages import Response
 
 
 class BatchResults:
-    def __init__(self, operations: Sequence[Operation]) -> None:
+    def __init__(self, operations: Sequence[Operation], on_expired: Callable[[Response], None]) -> None:
+        """`on_expired` gets each response in which a write was refused as expired."""
         self._operations = operations
+        self._on_expired = on_expired
         self._results: dict[int, Result] = {}
         self._settled: set[int] = set()  # The writes that have had a success or a stored result.
         self._uncertain: set[int] = set()  # The operations whose outcome was unknown in some response.
@@ -27,6 +29,8 @@ class BatchResults:
         """Records the results of an attempt. Raises Incomplete if the batch must be repeated."""
         rows = response.json()["results"]
         results = [encoding.read_result(operation, row) for operation, row in zip(self._operations, rows, strict=True)]
+        if any(isinstance(result, RequestExpired) for result in results):
+            self._on_expired(response)
 
         for index, result in enumerate(results):
             if index in self._settled:

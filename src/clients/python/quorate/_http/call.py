@@ -11,7 +11,16 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from .._errors import CertificateRejected, Closed, Error, Refused, Timeout, TransientRefusal, Unreachable
+from .._errors import (
+    CertificateRejected,
+    Closed,
+    Error,
+    Refused,
+    RequestExpired,
+    Timeout,
+    TransientRefusal,
+    Unreachable,
+)
 from . import refusals
 from .endpoints import Endpoint
 from .messages import MALFORMED, Fault, Kind, NoResponse, Request, Response
@@ -78,9 +87,6 @@ class Call(Generic[T]):
         self._no_response: NoResponse | None = None
         self._was_sent = False  # Whether an attempt that has ended may have reached a node.
         self._is_uncertain = False  # Whether an attempt that has ended may have been applied.
-
-        self.attempts = 0
-        self.last_response: Response | None = None
 
     async def run(self, only: Endpoint | None = None) -> Reply[T]:
         """Returns the first success, or raises an Error. With `only`, it sends one attempt, to that endpoint."""
@@ -175,7 +181,6 @@ class Call(Generic[T]):
         self._in_flight.append(attempt)
         self._schedule.record_attempt(endpoint)
         self._is_retry_due = False
-        self.attempts += 1
         return attempt
 
     def _finish(self, attempt: _Attempt) -> Reply[T] | None:
@@ -188,14 +193,17 @@ class Call(Generic[T]):
             return None
 
         self._was_sent = True
-        self.last_response = response
         refusal = None if 200 <= response.status < 300 else refusals.from_response(response)
         # Only a discovered address has a `cluster_id`. The response of another cluster must not set the clock.
         if refusal is not None and refusal.type == "misdirected" and endpoint.cluster_id is not None:
             self._record_no_response(endpoint, NoResponse(Fault.UNCONNECTED, f"{endpoint.url} is in another cluster"))
             return None
 
-        self._transport.clock.observe(response)
+        if isinstance(refusal, RequestExpired):
+            self._transport.clock.reset(response)
+        else:
+            self._transport.clock.observe(response)
+
         if isinstance(refusal, TransientRefusal) and refusal.status in _AVOIDED_STATUSES:
             self._transport.avoid(endpoint)
         else:

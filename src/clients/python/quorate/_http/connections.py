@@ -1,6 +1,7 @@
 """Sends single HTTP requests with aiohttp. It never retries, follows no redirect and uses no proxy."""
 
 import ssl
+import time
 from collections.abc import Callable
 from time import monotonic
 from typing import Any
@@ -76,7 +77,7 @@ class Connections:
         if endpoint.cluster_id is not None:
             headers["X-Quorate-Cluster-Id"] = endpoint.cluster_id
 
-        sent_at = monotonic()
+        sent_at, sent_at_wall = monotonic(), time.time()
         url = URL(endpoint.url + request.target, encoded=True)
         response = await self._session.request(
             request.method, url, headers=headers, data=request.body, allow_redirects=False
@@ -92,7 +93,7 @@ class Connections:
         except BaseException:
             response.close()
             raise
-        return Response(response.status, response.headers, body, sent_at, monotonic() - sent_at, stream)
+        return Response(response.status, response.headers, body, sent_at, sent_at_wall, monotonic() - sent_at, stream)
 
     async def _open_stream(self, response: aiohttp.ClientResponse) -> EventStream:
         """Opens a watch. It is open once the first event has brought a cursor (its id), from which it can resume."""

@@ -9,7 +9,7 @@ from typing import Any, assert_never
 from urllib.parse import quote
 
 from .._errors import Refused
-from .._options import Duration, Key, checked_key, distinct_tags, milliseconds
+from .._options import Duration, Key, check_dict_keys, checked_key, distinct_tags, milliseconds
 from .._types import Compare, Delete, Entry, Get, Increment, Operation, Result, Set, Touch, Written
 from . import refusals
 
@@ -28,7 +28,9 @@ class Put(Set):
 
 
 def to_json(document: object) -> bytes:
-    return _encoder.encode(document).encode()
+    text = _encoder.encode(document)
+    check_dict_keys(document)
+    return text.encode()
 
 
 def duration(seconds: float) -> str:

@@ -21,8 +21,8 @@ class Endpoint:
     avoided_until: float = 0  # After a failure, calls prefer other endpoints until this monotonic time.
 
 
-def parse_endpoint(text: str) -> str:
-    """Returns the URL to which a route is appended."""
+def parse_endpoint(text: str, *, requires_tls: bool = False) -> str:
+    """Returns the URL to which a route is appended. With `requires_tls`, a bare host means `https`."""
     if not isinstance(text, str):
         raise TypeError(f"invalid endpoint: expected a str, not {type(text).__name__}")
     # These two errors do not show the endpoint, because it may contain a secret.
@@ -32,13 +32,16 @@ def parse_endpoint(text: str) -> str:
         raise ValueError("invalid endpoint: it must not contain a query or a fragment")
 
     has_scheme = "://" in text
+    default_scheme = "https" if requires_tls else "http"
     try:
-        parts = urlsplit(text if has_scheme else f"http://{text}")
+        parts = urlsplit(text if has_scheme else f"{default_scheme}://{text}")
         host, port = (parts.hostname or "").encode("idna").decode(), parts.port
     except ValueError as error:
         raise ValueError(f"invalid endpoint {text!r}: {error}") from None
     if parts.scheme not in _DEFAULT_PORTS:
         raise ValueError(f"invalid endpoint {text!r}: the scheme must be http or https")
+    if requires_tls and parts.scheme != "https":
+        raise ValueError(f"invalid endpoint {text!r}: with `ca_file` or `cert_file`, the scheme must be https")
     if not _HOST.fullmatch(host) or port == 0:
         raise ValueError(f"invalid endpoint {text!r}: expected HOST, HOST:PORT or a URL")
 

@@ -28,6 +28,7 @@ class Response:
     headers: Mapping[str, str]  # Names are case-insensitive.
     body: bytes
     sent_at: float  # The monotonic time, in seconds, at which the attempt started.
+    sent_at_wall: float  # The same moment by the wall clock.
     seconds: float  # The duration of the attempt.
     stream: EventStream | None = None  # The open stream of a STREAM request.
 

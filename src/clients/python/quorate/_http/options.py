@@ -21,9 +21,9 @@ class ClientOptions(LoadOptions, total=False):
     token: str | None
     """The credential for a cluster with authentication."""
     ca_file: str | os.PathLike[str] | None
-    """A PEM file with the CAs for `https` endpoints, which replace those of the system."""
+    """A PEM file with the CAs, which replace those of the system. All endpoints then use `https`."""
     cert_file: str | os.PathLike[str] | None
-    """A PEM file with a client certificate."""
+    """A PEM file with a client certificate. All endpoints then use `https`."""
     key_file: str | os.PathLike[str] | None
     """A PEM file with the key of the client certificate, unless `cert_file` contains it."""
     timeout: Duration
@@ -56,7 +56,10 @@ class HttpOptions:
         if unknown := options.keys() - known:
             raise TypeError(f"unknown option {unknown.pop()!r}: expected one of {', '.join(known)}")
 
-        self.urls = list(dict.fromkeys(map(parse_endpoint, [endpoints] if isinstance(endpoints, str) else endpoints)))
+        # An application that configures TLS expects it, so its token must never travel in clear text.
+        self.tls = _tls_context(options)
+        texts = [endpoints] if isinstance(endpoints, str) else endpoints
+        self.urls = list(dict.fromkeys(parse_endpoint(text, requires_tls=self.tls is not None) for text in texts))
         if not self.urls:
             raise ValueError("invalid endpoints: expected at least one")
 
@@ -71,7 +74,6 @@ class HttpOptions:
         self.discovery = options.get("discovery", False)
         if not isinstance(self.discovery, bool):  # The string "false" would count as true.
             raise TypeError(f"invalid discovery {self.discovery!r}: expected True or False")
-        self.tls = _tls_context(options)
 
     def describe(self) -> str:
         """Returns the arguments of the client's repr, which must not contain the token."""

@@ -45,6 +45,9 @@ def from_problem(status: int, problem: Mapping[str, Any]) -> Refused:
     error.outcome = "not_applied" if 300 <= status < 500 else "unknown"
     if problem.get("outcome") in ("not_applied", "unknown"):
         error.outcome = problem["outcome"]
+    # A proxy may have sent an earlier copy of an expired write, whose result the cluster has since forgotten.
+    if isinstance(error, _errors.RequestExpired):
+        error.outcome = "unknown"
     return error
 
 

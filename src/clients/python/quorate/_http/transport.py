@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from time import monotonic
 from typing import Any, TypeVar
 
-from .._errors import CacheUnavailable, Closed, Error, RequestExpired, Timeout, Unreachable
+from .._errors import CacheUnavailable, Closed, Error, Timeout, Unreachable
 from .budget import Budget
 from .call import Call, Reply
 from .clock import ClusterClock
@@ -59,27 +59,12 @@ class Transport:
     async def send_idempotent(self, request: Request[T]) -> Reply[T]:
         """Sends a write with an idempotency key, so that the cluster executes only one of its attempts."""
         deadline = monotonic() + min(self.options.timeout, _WRITE_SECONDS_MAX) + request.wait
-        if not self.clock.is_known:
+        if not self.clock.is_current():
             await self._probe(self.schedule(request), deadline)
 
-        may_restart = True
-        while True:
-            valid_until_ms = self.clock.time_ms(deadline) + _VALIDITY_MARGIN_MS
-            request.headers["Idempotency-Key"] = secrets.token_hex(16)
-            request.headers["X-Quorate-Valid-Until-Ms"] = str(valid_until_ms)
-            call = Call(self, request, self.schedule(request), deadline)
-            try:
-                return await call.run()
-            except RequestExpired:
-                # If the monotonic clock has stood still, the request had expired before it was sent. It cannot have
-                # been applied then, so a new call is safe.
-                response = call.last_response
-                if not may_restart or call.attempts != 1 or response is None:
-                    raise
-                if (response.cluster_time_ms or 0) - response.seconds * 1000 <= valid_until_ms:
-                    raise
-                self.clock.reset(response)
-                may_restart = False
+        request.headers["Idempotency-Key"] = secrets.token_hex(16)
+        request.headers["X-Quorate-Valid-Until-Ms"] = str(self.clock.time_ms(deadline) + _VALIDITY_MARGIN_MS)
+        return await self.send(request, deadline)
 
     async def send_unhedged(self, request: Request[T], deadline: float, *, retries_unknown: bool) -> T:
         """Sends a write that has no idempotency key. Each attempt goes to a node that has just responded to a probe.
