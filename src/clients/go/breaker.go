@@ -1,8 +1,10 @@
 package quorate
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 )
 
 // breaker is a circuit breaker for the calls with LoadOptions.FailOpen. It opens after several reads in a row have
@@ -19,6 +21,16 @@ func (b *breaker) record(err error) {
 	} else if !errors.Is(err, ErrCanceled) {
 		b.failures.Store(0)
 	}
+}
+
+// isCallersTimeout reports whether a read has failed because the caller's deadline precedes the client's own. Such a
+// failure shows nothing about the cluster. A node's timeout can arrive before the deadline, from which it is derived.
+func isCallersTimeout(ctx context.Context, err error, ownDeadline time.Time) bool {
+	deadline, ok := ctx.Deadline()
+	if err == nil || !ok || !deadline.Before(ownDeadline) {
+		return false
+	}
+	return errors.Is(err, ErrTimeout) || !time.Now().Before(deadline)
 }
 
 // hasOutage reports whether the breaker is open. If so, it reads the key in the background, to detect the

@@ -29,7 +29,8 @@ type LoadOptions struct {
 	// seconds. If it is negative, the call does not wait.
 	Wait time.Duration
 	// FailOpen runs the loader, and stores nothing, instead of failing with ErrUnavailable. After three such failures
-	// in a row, the loader runs at once, until a read in the background succeeds.
+	// in a row, the loader runs at once, until a read in the background succeeds. A read that the context's
+	// deadline has cut short does not count, so keep Options.Timeout below such deadlines.
 	FailOpen bool
 	// Lease is the TTL of the fill lease, for which other callers wait if this process crashes. The default is 5
 	// seconds, and the limit is 60.
@@ -200,9 +201,13 @@ func (l *loading) waitAtCluster(ctx context.Context, f *flight) (found lookup, s
 // silent, because the losing copy could keep the lease. It therefore goes to the node that has just served an ordinary,
 // hedged read. After a transient failure, both requests are repeated.
 func (l *loading) read(ctx context.Context, wait time.Duration) (found lookup, err error) {
-	defer func() { l.client.breaker.record(err) }()
-
 	retryUntil := time.Now().Add(l.client.options.Timeout + shorter(wait, serverWaitMax))
+	defer func() {
+		if !isCallersTimeout(ctx, err, retryUntil) {
+			l.client.breaker.record(err)
+		}
+	}()
+
 	for waits := 0; ; waits++ {
 		r := l.client.keyRequest(classRead, http.MethodGet, l.key)
 		r.decode = decodeAs[entryBody]

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 )
 
 // A read with ?fill= requests the fill lease, the exclusive right to load a missing key. missAndLease
@@ -48,4 +49,27 @@ func TestPanicOfTheLoaderReleasesTheLease(t *testing.T) {
 		equal(t, "the next request", <-released, "DELETE 12")
 	}()
 	GetOrLoad(background, client, "k", LoadOptions{}, func(context.Context) (int, error) { panic("broken") })
+}
+
+func TestOnlyFailuresOfTheClusterCountForTheCircuitBreaker(t *testing.T) {
+	failuresAfterLoad := func(timeout time.Duration, handler http.HandlerFunc) int64 {
+		ctx, cancel := context.WithTimeout(background, timeout)
+		defer cancel()
+		client := newClient(t, Options{}, newNode(t, handler))
+		client.breaker.failures.Store(1)
+
+		GetOrLoad(ctx, client, "k", LoadOptions{FailOpen: true}, loadAnn)
+		return client.breaker.failures.Load()
+	}
+
+	// The wait that these refusals request ends the call before its deadline.
+	timeout := refuse(504, ErrTimeout, "", "Retry-After", "60")
+	noLeader := refuse(503, ErrNoLeader, "", "Retry-After", "60")
+
+	equal(t, "an expired context", failuresAfterLoad(0, staySilent), 1)
+	equal(t, "a context that expires", failuresAfterLoad(10*time.Millisecond, staySilent), 1)
+	equal(t, "a node's timeout that the context has shortened", failuresAfterLoad(4*time.Second, timeout), 1)
+	equal(t, "a node's full timeout", failuresAfterLoad(time.Hour, timeout), 2)
+	equal(t, "no leader", failuresAfterLoad(4*time.Second, noLeader), 2)
+	equal(t, "a response", failuresAfterLoad(4*time.Second, respond(200, counterResponse)), 0)
 }
