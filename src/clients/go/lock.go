@@ -56,7 +56,7 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 
 		// If the release fails too, the lock expires after its TTL.
 		if errors.Is(err, ErrUnknownOutcome) {
-			go l.sendRelease(c.lifetime)
+			go l.sendRelease()
 			return nil, err
 		}
 		// ErrStaleFence means that a slow acquisition had expired before its first renewal, so the lock is
@@ -89,24 +89,30 @@ func (l *Lock) Err() error {
 }
 
 // Set is Client.Set, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
+// Without the option TTL, the key keeps the TTL that it has.
 func (l *Lock) Set(ctx context.Context, key string, value any, options ...Option) (Written, error) {
-	body, err := write[entryBody](ctx, l.client, OpSet(key, value, options...), l)
+	body, err := write[entryBody](ctx, l.client, OpSet(key, value, options...).keepingTTL(), l)
 	return body.written(), err
 }
 
 // Txn is Client.Txn, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
-func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return l.client.txn(ctx, txn, l) }
+// An OpSet without the option TTL keeps the TTL of its key.
+func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
+	txn.Then, txn.Else = allKeepingTTL(txn.Then), allKeepingTTL(txn.Else)
+	return l.client.txn(ctx, txn, l)
+}
 
 // Release stops the renewals and frees the lock. It fails with ErrLockLost if the lock was lost before. After any
 // other error, the lock expires within its TTL. A second call only returns the same result.
 //
-// Do not pass the lock's own Context, which Release cancels.
-func (l *Lock) Release(ctx context.Context) error {
-	l.releaseOnce.Do(func() { l.releaseErr = l.release(ctx) })
+// Release ignores the context's deadline and cancellation, because a deferred call often runs after the context has
+// ended, and the lock would then stay for its whole TTL. It takes at most Options.Timeout.
+func (l *Lock) Release(context.Context) error {
+	l.releaseOnce.Do(func() { l.releaseErr = l.release() })
 	return l.releaseErr
 }
 
-func (l *Lock) release(ctx context.Context) error {
+func (l *Lock) release() error {
 	l.mutex.Lock()
 	l.isReleased = true
 	l.mutex.Unlock()
@@ -114,7 +120,7 @@ func (l *Lock) release(ctx context.Context) error {
 	// A lock that counts as lost may still have this owner, so it is released in any case. A renewal in flight is
 	// harmless, because it names the fencing token.
 	l.cancel()
-	wasOwner, err := l.sendRelease(ctx)
+	wasOwner, err := l.sendRelease()
 
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
@@ -192,11 +198,11 @@ func (l *Lock) renew(ctx context.Context) error {
 	return err
 }
 
-func (l *Lock) sendRelease(ctx context.Context) (wasOwner bool, err error) {
+func (l *Lock) sendRelease() (wasOwner bool, err error) {
 	r := l.request(http.MethodDelete)
 	r.query.Set("owner", l.owner)
 
-	body, err := fetch[releasedBody](ctx, l.client, r)
+	body, err := fetch[releasedBody](l.client.lifetime, l.client, r)
 	return err == nil && *body.Released, err
 }
 

@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -19,4 +20,41 @@ func TestRefusedRenewalCancelsTheContextOfTheLock(t *testing.T) {
 	_, err = lock.Set(background, "k", 1)
 	failsWith(t, err, ErrLockLost, ErrNotApplied)
 	failsWith(t, lock.Release(background), ErrLockLost)
+}
+
+func TestReleaseDoesNotDependOnItsContext(t *testing.T) {
+	expired, cancel := context.WithTimeout(background, 0)
+	defer cancel()
+	node := newNode(t, respond(200, `{"fence":1,"released":true}`))
+	client := newClient(t, Options{}, node)
+
+	lock, err := client.Lock(background, "job", time.Hour, 0)
+	succeeds(t, err)
+	succeeds(t, lock.Release(expired))
+
+	lock, err = client.Lock(background, "job", time.Hour, 0)
+	succeeds(t, err)
+	succeeds(t, lock.Release(lock.Context()))
+	equal(t, "the requests", len(node.received()), 4)
+}
+
+func TestFencedWriteWithoutATTLKeepsThatOfTheKey(t *testing.T) {
+	node := newNode(t, respond(200, `{"fence":1,"version":1,"succeeded":true,"results":[{"version":1}]}`))
+	client := newClient(t, Options{}, node)
+	lock, err := client.Lock(background, "job", time.Hour, 0)
+	succeeds(t, err)
+
+	keepsTTL := func(_ any, err error) bool {
+		succeeds(t, err)
+		requests := node.received()
+		return strings.Contains(requests[len(requests)-1].body, `"keep_ttl":true`)
+	}
+	equal(t, "Set", keepsTTL(lock.Set(background, "k", 1)), true)
+	equal(t, "Set with a TTL", keepsTTL(lock.Set(background, "k", 1, TTL(time.Second))), false)
+
+	set, remove := []Op{OpSet("k", 1)}, []Op{OpDelete("k")}
+	equal(t, "OpSet in Then", keepsTTL(lock.Txn(background, Txn{Then: set})), true)
+	equal(t, "OpSet in Else", keepsTTL(lock.Txn(background, Txn{Then: remove, Else: set})), true)
+	equal(t, "OpDelete", keepsTTL(lock.Txn(background, Txn{Then: remove})), false)
+	equal(t, "the same OpSet without the lock", keepsTTL(client.Txn(background, Txn{Then: set})), false)
 }
