@@ -29,6 +29,8 @@ const (
 	clockDivergenceMax = time.Second
 	// pathKeyBytesMax is the longest key that travels in the URL. A longer one travels in a header.
 	pathKeyBytesMax = 1024
+	// valueDepthMax limits the nesting of a value that is written, in which each pointer counts as a level.
+	valueDepthMax = 1000
 
 	// avoidFor is how long calls prefer other endpoints to one that has failed or been silent.
 	avoidFor = 5 * time.Second

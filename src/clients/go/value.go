@@ -3,7 +3,9 @@ package quorate
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"reflect"
 	"time"
 	"unicode/utf8"
 )
@@ -45,6 +47,9 @@ func (v Value) Decode(target any) error {
 	case *Value:
 		*target = v
 		return nil
+	case **Value:
+		*target = &v
+		return nil
 	case *[]byte:
 		*target = v.Bytes()
 		return nil
@@ -76,6 +81,24 @@ func (v Value) Decode(target any) error {
 	return nil
 }
 
+// MarshalJSON lets a Value be a part of a JSON value. It fails for the format Bytes and for the zero Value, which
+// JSON cannot distinguish from a string and from null.
+func (v Value) MarshalJSON() ([]byte, error) {
+	switch v.format {
+	case Text:
+		return encodeJSON(v.data)
+	case JSON:
+		return v.Bytes(), nil
+	}
+	return nil, errors.New("only a Value with the format Text or JSON can be a part of a JSON value")
+}
+
+// UnmarshalJSON is the inverse of MarshalJSON.
+func (v *Value) UnmarshalJSON(encoded []byte) error {
+	*v = valueOfJSON(encoded)
+	return nil
+}
+
 // valueOf converts what the application writes.
 func valueOf(value any) (Value, error) {
 	switch value := value.(type) {
@@ -84,6 +107,10 @@ func valueOf(value any) (Value, error) {
 			return Value{}, invalidWrite("the zero Value cannot be written; pass nil to write the JSON null")
 		}
 		return value, nil
+	case *Value:
+		if value != nil {
+			return valueOf(*value)
+		}
 	case []byte:
 		return Value{Bytes, string(value)}, nil
 	case string:
@@ -94,14 +121,21 @@ func valueOf(value any) (Value, error) {
 	}
 
 	encoded, err := encodeJSON(value)
+	if err == nil {
+		err = checkLossless(reflect.ValueOf(value), 0)
+	}
 	if err != nil {
 		return Value{}, invalidWrite("a value of type %T cannot be encoded as JSON: %v", value, err)
 	}
+	return valueOfJSON(encoded), nil
+}
+
+func valueOfJSON(encoded []byte) Value {
 	var text string
-	if encoded[0] == '"' && json.Unmarshal(encoded, &text) == nil {
-		return Value{Text, text}, nil
+	if bytes.HasPrefix(encoded, []byte(`"`)) && json.Unmarshal(encoded, &text) == nil {
+		return Value{Text, text}
 	}
-	return Value{JSON, string(encoded)}, nil
+	return Value{JSON, string(encoded)}
 }
 
 func (v Value) addTo(fields object) {

@@ -2,8 +2,12 @@ package quorate
 
 import (
 	"encoding/json"
+	"errors"
+	"math"
+	"math/big"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestOnlyKeysThatNoProxyChangesTravelInThePath(t *testing.T) {
@@ -62,4 +66,46 @@ func TestInputThatWouldBeChangedOrIgnoredIsRefused(t *testing.T) {
 		failsWith(t, err, ErrInvalid, ErrNotApplied)
 	}
 	failsWith(t, client.InvalidatePrefix(background, "\xff"), ErrInvalid, ErrNotApplied)
+}
+
+func TestValueBehindAPointerOrInsideJSONKeepsItsData(t *testing.T) {
+	binary := Value{Bytes, "\xff"}
+	written, err := valueOf(&binary)
+	succeeds(t, err)
+	var pointer *Value
+	succeeds(t, written.Decode(&pointer))
+	equal(t, "the value behind a pointer", pointer, &binary)
+
+	list := []Value{{Text, "<1>"}, {JSON, `{"a":1}`}, {JSON, "null"}}
+	written, err = valueOf(list)
+	succeeds(t, err)
+	equal(t, "the JSON", written.String(), `["<1>",{"a":1},null]`)
+	var decoded []Value
+	succeeds(t, written.Decode(&decoded))
+	equal(t, "the values inside JSON", decoded, list)
+}
+
+func TestValueThatJSONWouldChangeIsRefused(t *testing.T) {
+	type name string
+	for _, value := range []any{
+		&Value{}, []Value{{}}, []Value{{Bytes, "a"}}, math.Inf(1), []float64{math.NaN()},
+		name("\xff"), []string{"\xff"}, map[string]int{"\xff": 1}, &struct{ Name any }{"\xff"},
+		errors.New("hidden"), map[string]big.Int{"a": *big.NewInt(1)},
+	} {
+		_, err := valueOf(value)
+		failsWith(t, err, ErrInvalid, ErrNotApplied)
+	}
+
+	type account struct {
+		Balance big.Int
+		Skipped error `json:"-"`
+		private string
+	}
+	for _, value := range []any{
+		struct{}{}, (*Value)(nil), time.Now(), []string{"\ufffd"}, json.RawMessage(`"\ufffd"`),
+		&account{Skipped: errors.New("hidden"), private: "\xff"},
+	} {
+		_, err := valueOf(value)
+		succeeds(t, err)
+	}
 }
