@@ -34,6 +34,8 @@ type Event struct {
 	Entry
 	// Large is true if the value was left out because of its size. Read the key to get it.
 	Large bool
+	// Cursor is the position after this event. Save it to resume with Client.WatchAfter.
+	Cursor string
 }
 
 // Watcher iterates over changes, in the style of sql.Rows. Only Close may be called concurrently with Next.
@@ -61,11 +63,20 @@ type Watcher struct {
 //
 // The watch lasts until it is closed, its context ends, or the cluster refuses it for a reason that is not transient.
 func (c *Client) Watch(ctx context.Context, prefix string) (*Watcher, error) {
+	return c.WatchAfter(ctx, prefix, "")
+}
+
+// WatchAfter is Watch, but starts after the event with this Cursor, from an earlier watch with the same prefix. An
+// empty cursor means now. If the cluster no longer has the changes since then, the watch reports EventReset.
+func (c *Client) WatchAfter(ctx context.Context, prefix, cursor string) (*Watcher, error) {
+	if !isPrintableASCII(cursor) {
+		return nil, invalid("the cursor %q is not printable ASCII; pass the Cursor of an event unchanged", cursor)
+	}
 	if err := checkUTF8("prefix", prefix); err != nil {
 		return nil, err
 	}
 
-	w := &Watcher{client: c, prefix: prefix}
+	w := &Watcher{client: c, prefix: prefix, cursor: cursor}
 	w.ctx, w.cancel = context.WithCancel(ctx)
 	go func() {
 		select {
@@ -98,7 +109,9 @@ func (w *Watcher) Next() bool {
 
 		w.cursor = event.cursor
 		if event.name != "progress" {
-			w.event = Event{Type: EventType(event.name), Entry: event.data.entry(), Large: event.data.Large}
+			w.event = Event{
+				Type: EventType(event.name), Entry: event.data.entry(), Large: event.data.Large, Cursor: event.cursor,
+			}
 			return true
 		}
 		if w.hasFallenBehind(event) {

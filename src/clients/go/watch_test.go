@@ -28,7 +28,7 @@ func TestWatchResumesFromTheLastCompleteEvent(t *testing.T) {
 	}
 
 	entry := Entry{Key: "a", Value: Value{JSON, "1"}, Version: 5}
-	equal(t, "the events", events, []Event{{Type: EventPut, Entry: entry}, {Type: EventReset}})
+	equal(t, "the events", events, []Event{{Type: EventPut, Entry: entry, Cursor: "c2"}, {Type: EventReset, Cursor: "c4"}})
 	failsWith(t, watcher.Err(), ErrForbidden)
 
 	var cursors []string
@@ -46,4 +46,16 @@ func TestCloseEndsAWatchWithoutAnError(t *testing.T) {
 	go watcher.Close()
 	equal(t, "whether there is an event", watcher.Next(), false)
 	succeeds(t, watcher.Err())
+}
+
+func TestWatchStartsAfterASavedCursor(t *testing.T) {
+	node := newNode(t, respond(200, "event: progress\nid: c2\ndata: {}\n\n"))
+	client := newClient(t, Options{}, node)
+	watcher, err := client.WatchAfter(background, "", "c1")
+	succeeds(t, err)
+	defer watcher.Close()
+	equal(t, "the cursor", node.received()[0].header.Get("Last-Event-ID"), "c1")
+
+	_, err = client.WatchAfter(background, "", "c1\n")
+	failsWith(t, err, ErrInvalid)
 }
