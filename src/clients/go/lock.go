@@ -91,16 +91,18 @@ func (l *Lock) Err() error {
 // Set is Client.Set, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
 // Without the option TTL, the key keeps the TTL that it has.
 func (l *Lock) Set(ctx context.Context, key string, value any, options ...Option) (Written, error) {
-	body, err := write[entryBody](ctx, l.client, OpSet(key, value, options...).keepingTTL(), l)
+	op := OpSet(key, value, options...)
+	if op.fields["ttl_ms"] == nil {
+		op.fields["keep_ttl"] = true
+	}
+
+	body, err := write[entryBody](ctx, l.client, op, l)
 	return body.written(), err
 }
 
 // Txn is Client.Txn, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
-// An OpSet without the option TTL keeps the TTL of its key.
-func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
-	txn.Then, txn.Else = allKeepingTTL(txn.Then), allKeepingTTL(txn.Else)
-	return l.client.txn(ctx, txn, l)
-}
+// An OpSet replaces the TTL of its key, because the HTTP API cannot keep a TTL in a transaction.
+func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return l.client.txn(ctx, txn, l) }
 
 // Release stops the renewals and frees the lock. It fails with ErrLockLost if the lock was lost before. After any
 // other error, the lock expires within its TTL. A second call only returns the same result.

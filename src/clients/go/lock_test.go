@@ -52,9 +52,6 @@ func TestFencedWriteWithoutATTLKeepsThatOfTheKey(t *testing.T) {
 	equal(t, "Set", keepsTTL(lock.Set(background, "k", 1)), true)
 	equal(t, "Set with a TTL", keepsTTL(lock.Set(background, "k", 1, TTL(time.Second))), false)
 
-	set, remove := []Op{OpSet("k", 1)}, []Op{OpDelete("k")}
-	equal(t, "OpSet in Then", keepsTTL(lock.Txn(background, Txn{Then: set})), true)
-	equal(t, "OpSet in Else", keepsTTL(lock.Txn(background, Txn{Then: remove, Else: set})), true)
-	equal(t, "OpDelete", keepsTTL(lock.Txn(background, Txn{Then: remove})), false)
-	equal(t, "the same OpSet without the lock", keepsTTL(client.Txn(background, Txn{Then: set})), false)
+	// The cluster refuses keep_ttl in a transaction.
+	equal(t, "Txn", keepsTTL(lock.Txn(background, Txn{Then: []Op{OpSet("k", 1)}})), false)
 }

@@ -106,28 +106,6 @@ func checkUTF8(subject string, texts ...string) error {
 
 func (op Op) isWrite() bool { return op.name != "get" }
 
-// keepingTTL adds KeepTTL to an OpSet that states no TTL. It copies the fields, because the caller may reuse the Op.
-func (op Op) keepingTTL() Op {
-	if op.name != "set" || op.fields["ttl_ms"] != nil {
-		return op
-	}
-
-	fields := object{"keep_ttl": true}
-	for field, value := range op.fields {
-		fields[field] = value
-	}
-	op.fields = fields
-	return op
-}
-
-func allKeepingTTL(ops []Op) []Op {
-	changed := make([]Op, len(ops))
-	for i, op := range ops {
-		changed[i] = op.keepingTTL()
-	}
-	return changed
-}
-
 // writeRequest returns the request for a write of a single key, whose conditions travel in headers.
 func (c *Client) writeRequest(op Op) (*request, error) {
 	if op.err != nil {
