@@ -29,9 +29,9 @@ export interface Backend {
 
   /**
    * Reads a key, and takes its fill lease on a miss. With `wait`, it first waits for a while if another caller has the
-   * lease. Returns undefined if the key has a value that can be neither read nor replaced.
+   * lease.
    */
-  read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup | undefined>;
+  read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup>;
   /** Returns whether the lease was still valid. */
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean>;
   releaseLease(key: string, token: string): Promise<unknown>;

@@ -1,4 +1,4 @@
-import { CacheUnavailable, ignore } from "./errors.js";
+import { AbortError, CacheUnavailable, ignore } from "./errors.js";
 
 /** The circuit breaker opens after this many failures in a row. */
 const FAILURES_MAX = 3;
@@ -16,11 +16,17 @@ export class Breaker {
   /** `probe` sends a harmless request, and passes it to `observe`. */
   constructor(private readonly probe: () => Promise<unknown>) {}
 
-  /** Counts the request as a failure if the cache was unavailable. Any other result closes the breaker. */
+  /**
+   * Counts the request as a failure if the cache was unavailable. An abort shows nothing about the cache, so it is
+   * ignored. Any other result closes the breaker.
+   */
   observe<T>(request: Promise<T>): Promise<T> {
     request.then(
       () => (this.#failures = 0),
-      (error) => (this.#failures = error instanceof CacheUnavailable ? this.#failures + 1 : 0),
+      (error) => {
+        if (error instanceof CacheUnavailable) this.#failures++;
+        else if (!(error instanceof AbortError)) this.#failures = 0;
+      },
     );
     return request;
   }

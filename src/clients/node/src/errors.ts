@@ -14,13 +14,20 @@ export type ProblemType =
   | "not-a-number" | "locked" | "queue-full" | "rate-limited" | "internal" | "origin-failed" | "no-leader"
   | "not-ready" | "moving" | "timeout" | "quota-exceeded" | "disk-full" | (string & {});
 
+const TRANSIENT_STATUSES = [408, 429, 500, 502, 503, 504];
+
 /**
- * The base class of the errors of a call. An invalid argument is a `TypeError` instead, and nothing is sent.
- * `CacheUnavailable`, `WaitTimeout`, `LockTimeout` and `LockLost` do not extend this class, and have no `outcome`.
+ * Returns whether a refusal is retried. `origin-failed` is not, although its status is 502: it reports that the node
+ * could not fetch the key from the namespace's origin server.
  */
+export function isTransient(status: number, type: string | undefined): boolean {
+  return TRANSIENT_STATUSES.includes(status) && type !== "origin-failed";
+}
+
+/** The base class of this package's errors. An invalid argument is a `TypeError` instead, and nothing is sent. */
 export class QuorateError extends Error {
   override name = "QuorateError";
-  /** Whether the write has happened. It is undefined for a read. */
+  /** Whether a write over HTTP has happened. It is undefined for a read, and in the errors about waits and locks. */
   outcome: Outcome | undefined;
 
   constructor(message: string, options: { cause?: unknown; outcome?: Outcome | undefined } = {}) {
@@ -54,8 +61,24 @@ export class ProblemError extends QuorateError {
   }
 }
 
+/**
+ * The cache is unreachable, or cannot serve requests for now. `error instanceof CacheUnavailable` is the test for an
+ * outage. It is also true for a `ProblemError` that the client has retried in vain, such as `no-leader`.
+ *
+ * Loads, locks and the methods of `Cache` throw this class itself, and its `cause` is the error of the request.
+ */
+export class CacheUnavailable extends QuorateError {
+  override name = "CacheUnavailable";
+
+  /** A transient refusal belongs to two classes, but can extend only one of them. */
+  static override [Symbol.hasInstance](error: unknown): boolean {
+    if (this === CacheUnavailable && error instanceof ProblemError) return isTransient(error.status, error.type);
+    return super[Symbol.hasInstance](error);
+  }
+}
+
 /** No endpoint could be reached, or every certificate was rejected. `cause` is the latest error of the network. */
-export class ConnectionError extends QuorateError {
+export class ConnectionError extends CacheUnavailable {
   override name = "ConnectionError";
 }
 
@@ -63,7 +86,7 @@ export class ConnectionError extends QuorateError {
  * A request was sent, but no response arrived before the call's deadline, or the cluster operation that the call
  * waits for was still running then. A write may still happen: see `outcome`.
  */
-export class TimeoutError extends QuorateError {
+export class TimeoutError extends CacheUnavailable {
   override name = "TimeoutError";
 }
 
@@ -72,26 +95,23 @@ export class AbortError extends QuorateError {
   override name = "AbortError";
 }
 
-/**
- * A load (a read that computes and stores a missing value), a lock or a method of `Cache` could not use the cache,
- * for example because it is unreachable or did not reply in time. `cause` is the error of the request.
- */
-export class CacheUnavailable extends Error {
-  override name = "CacheUnavailable";
+/** The serializer of a `Cache` cannot read a stored value, which is left unchanged. `cause` is its error. */
+export class DecodeError extends QuorateError {
+  override name = "DecodeError";
 }
 
 /** Another caller was still loading the key after `waitMs`. */
-export class WaitTimeout extends Error {
+export class WaitTimeout extends QuorateError {
   override name = "WaitTimeout";
 }
 
 /** Another owner still had the lock after `waitMs`. */
-export class LockTimeout extends Error {
+export class LockTimeout extends QuorateError {
   override name = "LockTimeout";
 }
 
 /** The lock has expired or has a new owner. */
-export class LockLost extends Error {
+export class LockLost extends QuorateError {
   override name = "LockLost";
 }
 
@@ -102,5 +122,6 @@ export function ignoreUnavailable(error: unknown): undefined {
 }
 
 export function unavailable(cause: Error): CacheUnavailable {
-  return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause });
+  const outcome = cause instanceof QuorateError ? cause.outcome : undefined;
+  return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause, outcome });
 }

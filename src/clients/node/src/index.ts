@@ -1,5 +1,5 @@
 export { AbortError, ConnectionError, ProblemError, QuorateError, TimeoutError } from "./errors.js";
-export { CacheUnavailable, LockLost, LockTimeout, WaitTimeout } from "./errors.js";
+export { CacheUnavailable, DecodeError, LockLost, LockTimeout, WaitTimeout } from "./errors.js";
 export type { Outcome, ProblemType } from "./errors.js";
 export type { LoadCallOptions, LoaderOptions, LoadOptions, LockOptions, Tags } from "./options.js";
 

@@ -4,6 +4,8 @@
 // built-in functions as strings that begin with a random marker, which no real string contains.
 
 import { randomUUID } from "node:crypto";
+import { types } from "node:util";
+import { invalid } from "./options.js";
 
 /** The smallest integer that a `number` cannot represent has 16 digits. */
 const LONG_DIGITS = /\d{16}/;
@@ -29,14 +31,41 @@ export function parseJson(text: string): unknown {
   });
 }
 
-/** Like `JSON.stringify`, but writes a `bigint` as a number. */
+/**
+ * Like `JSON.stringify`, but writes a `bigint` as a number, and throws a `TypeError` for a value that would be lost.
+ * A `number` beyond 2^53 gets an exponent, so that `parseJson` does not take it for a `bigint`.
+ */
 export function stringifyJson(root: unknown): string {
   let marker: string | undefined;
+  const unquoted = (digits: string) => (marker ??= randomUUID()) + digits;
+
   const text = JSON.stringify(root, function (this: Record<string, unknown>, name, value: unknown) {
-    // If the application defines `BigInt.prototype.toJSON`, `value` is already its result, so read the original.
-    const original = typeof value === "string" && typeof this[name] === "bigint" ? this[name] : value;
-    return typeof original === "bigint" ? `${(marker ??= randomUUID())}${original}` : value;
+    // `value` is already the result of `toJSON`. That hides an invalid date, and also a `bigint` if the application
+    // defines `BigInt.prototype.toJSON`.
+    const original = this[name];
+    if (typeof original === "bigint") return unquoted(`${original}`);
+    if (typeof value === "bigint") return unquoted(`${value}`);
+
+    const becomesNull = value === undefined ? Array.isArray(this) : value === null && types.isDate(original);
+    if (becomesNull || !isRepresentable(value)) {
+      throw invalid("value", original, "data that JSON can represent; convert it, or give it a toJSON method");
+    }
+
+    const isLarge = typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
+    return isLarge ? unquoted(value.toExponential()) : value;
   });
 
-  return marker ? text.replace(new RegExp(`"${marker}(-?\\d+)"`, "g"), "$1") : text;
+  return marker ? text.replace(new RegExp(`"${marker}([^"]+)"`, "g"), "$1") : text;
+}
+
+/** Checks a value, but not its elements. An undefined property is left out, and so reads as undefined again. */
+function isRepresentable(value: unknown): boolean {
+  if (typeof value === "number") return Number.isFinite(value);
+  if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
+  if (value === null || Array.isArray(value)) return true;
+
+  // A built-in object, such as a `Map`, has its own tag, and keeps its contents where JSON does not see them. Unlike
+  // `instanceof`, the tag also works across realms, as in Jest. An object with `then` is a result that was not awaited.
+  const isOrdinary = Object.prototype.toString.call(value) === "[object Object]";
+  return isOrdinary && typeof (value as { then?: unknown }).then !== "function";
 }

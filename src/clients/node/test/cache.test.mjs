@@ -87,16 +87,23 @@ for (const [name, connect] of Object.entries(clients)) {
   });
 }
 
-test("a value that is not JSON is returned and kept, unless the serializer is custom", async (t) => {
+test("a value that is not JSON is kept, and is an error only for a custom serializer", async (t) => {
   const client = await clients.ioredis(t);
   for (const value of ["Ann", Buffer.from([34, 255, 34])]) {
     const key = unique();
-    await client.set(key, value);
+    await client.set(key, value, "PX", 60_000);
     assert.deepEqual(await new Cache(client).getOrLoad(key, never), value);
-    assert.deepEqual(await client.getBuffer(key), Buffer.from(value));
 
     const custom = new Cache(client, { serializer: { dumps: serialize, loads: deserialize } });
-    assert.equal(await custom.getOrLoad(key, () => "replaced"), "replaced");
+    const isDecodeError = (error) => error.name === "DecodeError" && error.message.includes(key) && !!error.cause;
+    for (const options of [{}, { failOpen: true }, { refreshMs: 600_000 }]) {
+      await assert.rejects(custom.getOrLoad(key, () => "replaced", options), isDecodeError);
+      await assert.rejects(custom.getOrLoadMany([unique(), key], never, options), isDecodeError);
+    }
+    assert.deepEqual(await client.getBuffer(key), Buffer.from(value));
+
+    // Only a caller that gets the lease refreshes the value, so this shows that no lease was left behind.
+    assert.equal(await new Cache(client).getOrLoad(key, () => "refreshed", { refreshMs: 600_000 }), "refreshed");
   }
 });
 
@@ -180,7 +187,8 @@ test("bad arguments are named in the error", async (t) => {
     [() => cache.withLock("a", { wait: 1 }, never), /invalid option 'wait'/],
     [() => cache.getOrLoadMany([unique()], () => new Map([[1, "row"]])), /invalid key from the loader 1/],
     [() => cache.getOrLoad("a", never, { tags: [7] }), /invalid tag 7/],
-    [() => cache.getOrLoad(unique(), () => never), /invalid result of the serializer undefined/],
+    [() => cache.getOrLoad(unique(), () => never), /invalid value \[Function: never\]/],
+    [() => cache.getOrLoad(unique(), () => ({ toJSON() {} })), /invalid result of the serializer undefined/],
     [() => cache.getOrLoadMany([unique()], () => [1]), /invalid result of the loader \[ 1 \]/],
     [() => cache.wrap(never, { key: "user:{id}" }), /invalid key 'user:{id}': expected a function/],
     [() => cache.invalidate("a", "b"), /expected one tag or one list of tags/],

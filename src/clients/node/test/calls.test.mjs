@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import test from "node:test";
 import { rootCertificates } from "node:tls";
 import { inspect, promisify } from "node:util";
-import { Client } from "quorate";
+import { CacheUnavailable, Client, ProblemError, QuorateError, TimeoutError } from "quorate";
 
 const CLUSTER_TIME_MS = 1_000_000;
 const COUNTED = { status: 200, body: { value: 1 } };
@@ -88,6 +88,24 @@ test("a call without a response fails as a timeout, an abort or a connection err
 
   const unreachable = connect(t, [{ url: "127.0.0.1:1" }], { timeoutMs: 200 });
   await assert.rejects(unreachable.increment("n"), { name: "ConnectionError", outcome: "not_applied" });
+});
+
+test("every form of an outage is a CacheUnavailable, and no other error is", async (t) => {
+  const limited = await serve(t, refusal(429, "rate-limited", { "Retry-After": "60" }));
+  const failureAt = (node, timeoutMs) => connect(t, [node], { timeoutMs }).increment("n").catch((error) => error);
+
+  const unreachable = await failureAt({ url: "127.0.0.1:1" }, 100);
+  const timeout = await failureAt(await serve(t, silent), 1000);
+  const transient = await failureAt(limited);
+  const lock = await connect(t, [limited]).withLock("l", { waitMs: 0 }, assert.fail).catch((error) => error);
+  for (const error of [unreachable, timeout, transient, lock]) {
+    assert.ok(error instanceof CacheUnavailable && error instanceof QuorateError && error.outcome, inspect(error));
+  }
+  assert.ok(transient instanceof ProblemError && !(transient instanceof TimeoutError));
+
+  for (const step of [refusal(403, "forbidden"), refusal(502, "origin-failed")]) {
+    assert.ok(!((await failureAt(await serve(t, step))) instanceof CacheUnavailable));
+  }
 });
 
 test("Retry-After delays one endpoint after a 503, and all after a 429", async (t) => {
@@ -206,6 +224,19 @@ test("the token is sent, but never shown", async (t) => {
 
   assert.deepEqual([node.requests[0].headers.authorization, error.status], ["Bearer hunter2", 400]);
   assert.doesNotMatch(inspect([client, error], { depth: null, showHidden: true }) + JSON.stringify(client), /hunter2/);
+});
+
+test("a bundler gets ES modules, because an ES bundle cannot call require", async (t) => {
+  const node = await serve(t, COUNTED);
+  const script = `
+    import { createRequire } from "node:module";
+    import { Client } from "quorate";
+    const count = await new Client({ endpoints: "${node.url}" }).increment("n");
+    console.log(count, Object.keys(createRequire(import.meta.url).cache));`;
+
+  const flags = ["--conditions=module", "--input-type=module", "-e", script];
+  const options = { cwd: new URL(".", import.meta.url), timeout: 30_000 };
+  assert.equal((await promisify(execFile)(process.execPath, flags, options)).stdout, "1n []\n");
 });
 
 test("a CommonJS program loads no Redis library, and exits without closing its client", async (t) => {

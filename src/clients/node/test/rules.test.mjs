@@ -5,11 +5,13 @@ import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import test from "node:test";
 import { inspect } from "node:util";
+import { runInNewContext } from "node:vm";
 import * as imported from "quorate";
 
 const require = createRequire(import.meta.url);
 const internal = (name) => require(join(dirname(require.resolve("quorate")), name));
 const { parseJson, stringifyJson } = internal("json.js");
+const { Breaker } = internal("breaker.js");
 const { HedgeBudget } = internal("http/budget.js");
 const { Endpoint } = internal("http/endpoint.js");
 const { slotOf } = internal("http/slot.js");
@@ -90,6 +92,46 @@ test("integers keep their digits in JSON, and nothing else becomes a bigint", ()
 
   assert.deepEqual(Object.entries(parseJson('{"__proto__":9007199254740993}')), [["__proto__", 2n ** 53n + 1n]]);
   assert.throws(() => parseJson("{9007199254740993:1}"), SyntaxError);
+});
+
+test("a number beyond 2^53 returns as a number", () => {
+  const value = [2.5e16, -(2 ** 53), 2 ** 64, 1e21, 25_000_000_000_000_000n];
+  assert.deepEqual(parseJson(stringifyJson(value)), value);
+});
+
+test("a value that JSON would change is refused at any depth, unless it has toJSON", () => {
+  const objects = [new Map([[1, 2]]), new Set([1]), Promise.resolve(1), /a/, new Error("a"), new Float32Array(1)];
+  const others = [NaN, -Infinity, new Number(NaN), new Date(NaN), () => 1, Symbol(), { toJSON: () => NaN }];
+  for (const value of [...objects, ...others, [undefined], Object.create({ then() {} })]) {
+    for (const root of [value, { a: [value] }, { a: value }]) {
+      assert.throws(() => stringifyJson(root), { name: "TypeError", message: /^invalid value/ }, inspect(root));
+    }
+  }
+
+  class Point {
+    x = 1;
+  }
+  const map = Object.assign(new Map(), { toJSON: () => "map" });
+  const accepted = [new Date(0), map, new Point(), Object.create(null), runInNewContext("({})"), { a: undefined }];
+  assert.equal(stringifyJson(accepted), '["1970-01-01T00:00:00.000Z","map",{"x":1},{},{},{}]');
+});
+
+test("the errors of loads and locks extend QuorateError", () => {
+  for (const name of ["CacheUnavailable", "WaitTimeout", "LockTimeout", "LockLost"]) {
+    assert.ok(new imported[name]("") instanceof imported.QuorateError, name);
+  }
+});
+
+test("an aborted request neither opens nor closes the circuit breaker", async () => {
+  const breaker = new Breaker(async () => {});
+  const failThrice = async (type) => {
+    for (let count = 0; count < 3; count++) await assert.rejects(breaker.observe(Promise.reject(new type(""))));
+    return breaker.isOpen();
+  };
+
+  assert.equal(await failThrice(imported.AbortError), false);
+  assert.equal(await failThrice(imported.CacheUnavailable), true);
+  assert.equal(await failThrice(imported.AbortError), true);
 });
 
 function hedgeAll(budget) {

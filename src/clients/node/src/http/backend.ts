@@ -4,14 +4,14 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Backend, Claim, Fill, Lookup } from "../backend.js";
 import { Breaker } from "../breaker.js";
-import { ConnectionError, ProblemError, TimeoutError, unavailable } from "../errors.js";
+import { CacheUnavailable, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
 import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
 import type { Request } from "./connections.js";
 import { bodyOf, type Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
-import { type Body, isSuccess, isTransient, problemError, problemType } from "./response.js";
+import { type Body, isSuccess, problemError, problemType } from "./response.js";
 import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 
 /** A read with `?fill=` starts again when its node has been silent for this long after the read's wait. */
@@ -101,7 +101,7 @@ export class HttpBackend implements Backend {
         return lookupOf(await this.dispatcher.readOnce(request, extended, endpoint, FILL_SILENCE_MAX_MS));
       } catch (error) {
         const problem = error instanceof ProblemError ? error : undefined;
-        if (!isOutage(error) && problem?.type !== "misdirected") throw error;
+        if (!(error instanceof CacheUnavailable) && problem?.type !== "misdirected") throw error;
 
         // After a 503, the endpoint is avoided, so the wait that it has requested need not delay the others.
         const requestedMs = problem?.status === 503 ? 0 : (problem?.retryAfterMs ?? 0);
@@ -136,7 +136,7 @@ export class HttpBackend implements Backend {
       const reply = await this.dispatcher.write(message, limits);
       return expected && problemType(reply.response) === expected ? undefined : bodyOf(reply);
     } catch (error) {
-      throw isOutage(error) ? unavailable(error as Error) : error;
+      throw error instanceof CacheUnavailable ? unavailable(error) : error;
     }
   }
 
@@ -151,15 +151,10 @@ export class HttpBackend implements Backend {
    */
   #loading<T>(request: Promise<T>): Promise<T> {
     const reported = request.catch((error) => {
-      throw isOutage(error) || error.status === INSUFFICIENT_STORAGE ? unavailable(error) : error;
+      throw error instanceof CacheUnavailable || error.status === INSUFFICIENT_STORAGE ? unavailable(error) : error;
     });
     return this.#breaker.observe(reported);
   }
-}
-
-function isOutage(error: unknown): boolean {
-  if (error instanceof ProblemError) return isTransient(error.status, error.type);
-  return error instanceof ConnectionError || error instanceof TimeoutError;
 }
 
 function lookupOf(reply: Reply): Lookup {

@@ -1,6 +1,6 @@
-import type { Outcome } from "../errors.js";
+import { isTransient, type Outcome } from "../errors.js";
 import { decodeResult } from "./operations.js";
-import { isStored, isSuccess, isTransient, outcomeOf, problemType, type Result } from "./response.js";
+import { isStored, isSuccess, outcomeOf, problemType, type Result } from "./response.js";
 import type { Operation, OperationResult } from "./types.js";
 
 /** What is known about one operation. A write is settled by a result that every later attempt would repeat. */

@@ -2,14 +2,14 @@
 // transient failure, the call retries. If its attempts are silent, it hedges: it sends another attempt without
 // cancelling them. docs/reference/http-clients.md has the rules.
 
-import { AbortError, ConnectionError, type Outcome, QuorateError, TimeoutError } from "../errors.js";
+import { AbortError, ConnectionError, isTransient, type Outcome, QuorateError, TimeoutError } from "../errors.js";
 import { aborted, backoffMs, onAbort, SilenceTimer } from "../waiting.js";
 import { Attempt } from "./attempt.js";
 import type { HedgeBudget } from "./budget.js";
 import type { ClusterClock } from "./clock.js";
 import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
-import { isStored, isSuccess, isTransient, outcomeOf, problemType, retryAfterMs } from "./response.js";
+import { isStored, isSuccess, outcomeOf, problemType, retryAfterMs } from "./response.js";
 import type { Response, Result } from "./response.js";
 
 export const BACKOFF_FIRST_MS = 20;

@@ -30,7 +30,6 @@ export interface Response extends Result {
 }
 
 const PROBLEM_PREFIX = "/problems/";
-const TRANSIENT_STATUSES = [408, 429, 500, 502, 503, 504];
 
 export function isSuccess({ status }: Result): boolean {
   return status >= 200 && status < 300;
@@ -43,14 +42,6 @@ export function isStored({ headers, body }: Result): boolean {
 
 export function problemType({ body: { type } }: Result): string | undefined {
   return typeof type === "string" && type.startsWith(PROBLEM_PREFIX) ? type.slice(PROBLEM_PREFIX.length) : undefined;
-}
-
-/**
- * Returns whether a refusal is retried. `origin-failed` is not, although its status is 502: it reports that the node
- * could not fetch the key from the namespace's origin server.
- */
-export function isTransient(status: number, type: string | undefined): boolean {
-  return TRANSIENT_STATUSES.includes(status) && type !== "origin-failed";
 }
 
 /** Returns whether a write has arrived after its validity had ended. */

@@ -55,11 +55,8 @@ export function valueFields(value: unknown): Body {
     throw invalid("value", value, "bytes as a Uint8Array");
   }
 
-  // JSON would drop these values, or store null in their place.
-  const isFinite = typeof value !== "number" || Number.isFinite(value);
-  if (!isFinite || value === undefined || typeof value === "function" || typeof value === "symbol") {
-    throw invalid("value", value, "a string, a Uint8Array or a value that JSON can represent");
-  }
+  // JSON would drop the field. `stringifyJson` refuses the other values that JSON cannot represent.
+  if (value === undefined) throw invalid("value", value, "a string, a Uint8Array or a value that JSON can represent");
   return { value };
 }
 

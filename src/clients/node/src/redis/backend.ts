@@ -1,12 +1,12 @@
 import { isUtf8 } from "node:buffer";
 import type { Backend, Claim, Fill, Lookup } from "../backend.js";
-import { ignore } from "../errors.js";
+import { DecodeError, ignore } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
 import type { Wait } from "../waiting.js";
 import type { Command, Transport } from "./transport.js";
 
-/** Converts the values of a `Cache` to bytes and back. A value for which `loads` throws counts as a miss. */
+/** Converts the values of a `Cache` to bytes and back. If `loads` throws, the read fails with a `DecodeError`. */
 export interface Serializer {
   dumps(value: unknown): string | Uint8Array;
   loads(data: Buffer): unknown;
@@ -65,30 +65,24 @@ export class RedisBackend implements Backend {
     return this.transport.breaker.isOpen();
   }
 
-  async read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup | undefined> {
+  async read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup> {
     const name = this.prefix + key;
     const command: Command = ["CACHE.GET", name, "FILL", `${leaseMs}`];
     if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
     // A lease that is granted after the command has timed out would stay unused, so it is released.
     const onLate = (reply: Reply) => tokenOf(reply) && this.releaseLease(key, `${reply[1]}`).catch(ignore);
 
-    for (let hasDiscarded = false; ; hasDiscarded = true) {
-      const reply = await this.transport.send(name, command, onLate, hasDiscarded ? undefined : wait);
-      const [data, token] = [reply[0], tokenOf(reply)];
-      if (data === null) return { found: reply[1] === null || token ? undefined : { value: null }, token };
+    const reply = await this.transport.send(name, command, onLate, wait);
+    const [data, token] = [reply[0], tokenOf(reply)];
+    if (data === null) return { found: reply[1] === null || token ? undefined : { value: null }, token };
 
-      try {
-        return { found: { value: this.decode(data) }, token };
-      } catch (error) {
-        const warning = `the value of "${key}" cannot be deserialized, so it counts as a miss: ${error}`;
-        process.emitWarning(warning, "Quorate");
-      }
-      if (token) return { found: undefined, token };
-
-      // An unreadable value is deleted, so that the next read gets the fill lease. Another program may keep writing
-      // such values, so this is tried only once.
-      if (hasDiscarded) return undefined;
-      await this.#send("DELEX", key, "IFEQ", data).catch(ignore);
+    try {
+      return { found: { value: this.decode(data) }, token };
+    } catch (cause) {
+      // The value may be another program's data, so it is neither deleted nor refreshed.
+      if (token) await this.releaseLease(key, token).catch(ignore);
+      const message = `the value of "${key}" cannot be deserialized: delete it, or use another serializer`;
+      throw new DecodeError(message, { cause });
     }
   }
 
