@@ -9,7 +9,10 @@ use serde_json::value::RawValue;
 
 use crate::call::Expect;
 use crate::operation::{OperationBody, ResultStatus, bodies, check_count};
-use crate::{ApiRequest, Client, ClientError, Operation, OperationResult, Outcome, ProblemDetails, to_json};
+use crate::{
+    ApiRequest, Client, ClientError, Operation, OperationResult, Outcome, ProblemDetails, ProblemType,
+    to_json,
+};
 
 #[derive(Serialize)]
 struct BatchBody<'a> {
@@ -30,6 +33,10 @@ struct Progress {
 }
 
 impl Progress {
+    fn has_expired(&self) -> bool {
+        self.result.as_ref().is_err_and(|error| error.problem_type() == Some(ProblemType::RequestExpired))
+    }
+
     fn transient_problem(&self) -> Option<&ProblemDetails> {
         match &self.result {
             Err(ClientError::Rejected(problem)) if !self.is_settled && problem.is_transient() => {
@@ -92,13 +99,21 @@ impl Client {
                 Err(error) if merged.is_empty() => return Err(error),
                 Err(_) => break,
             };
-            merged = match parse(&operations, &received, &endpoint) {
-                Ok(latest) if merged.is_empty() => latest,
-                Ok(latest) => merged.into_iter().zip(latest).map(|(old, new)| old.merge(new)).collect(),
+            let latest = match parse(&operations, &received, &endpoint) {
+                Ok(latest) => latest,
                 Err(error) => {
                     call.retry_lost(&endpoint, format!("invalid response: {error}"));
                     continue;
                 }
+            };
+
+            if latest.iter().any(Progress::has_expired) {
+                call.replace_cluster_time();
+            }
+            merged = if merged.is_empty() {
+                latest
+            } else {
+                merged.into_iter().zip(latest).map(|(old, new)| old.merge(new)).collect()
             };
 
             let transient = merged.iter().filter_map(Progress::transient_problem);

@@ -6,12 +6,33 @@ use quorate_primitives::redact::redact_url;
 
 /// The address where a node listens by default.
 pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";
+/// The endpoint of a client that is given none. It has no scheme, so that the [`TlsPolicy`] selects one.
+pub const HOST_DEFAULT: &str = "127.0.0.1";
 const PORT_DEFAULT: u16 = 7070;
 
-/// A text that is not the address of a node. The message shows the text without its credentials.
+/// A text that cannot be used as the address of a node. The message shows the text without its credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070")]
-pub struct EndpointError(String);
+pub enum EndpointError {
+    /// The text is not an address.
+    #[error("`{0}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070")]
+    Malformed(String),
+    /// The address has the scheme `http`, although TLS is required.
+    #[error("`{0}` is unencrypted, but a CA or a client certificate is configured; use https:// instead")]
+    Unencrypted(String),
+}
+
+/// Which schemes an endpoint may have, and which one a bare host gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsPolicy {
+    /// A bare host means `http`.
+    Optional,
+    /// A bare host means `https`, and an explicit `http://` is accepted. A mirror needs this, because only
+    /// one of its clusters may have TLS.
+    Preferred,
+    /// A bare host means `https`, and `http://` is refused. This applies to a client with a CA or a client
+    /// certificate, so that it never sends its token in clear text.
+    Required,
+}
 
 /// Converts an address to `SCHEME://HOST:PORT[/PREFIX]`. Without a scheme, it means `http` and port 7070.
 /// With `http://` or `https://`, the default port is 80 or 443. A path is a prefix of every route.
@@ -19,14 +40,23 @@ pub struct EndpointError(String);
 /// # Errors
 /// If the text has no host, an invalid port, another scheme, credentials, a query or a fragment.
 pub fn parse(text: &str) -> Result<String, EndpointError> {
+    parse_with(text, TlsPolicy::Optional)
+}
+
+/// Like [`parse_endpoint`](crate::parse_endpoint), with the scheme that `policy` selects for a bare host.
+///
+/// # Errors
+/// If the text is malformed, or has a scheme that `policy` refuses.
+pub fn parse_with(text: &str, policy: TlsPolicy) -> Result<String, EndpointError> {
     let text = text.trim();
-    let wrong = || EndpointError(redact(text));
+    let wrong = || EndpointError::Malformed(redact(text));
     if text.contains(['@', '?', '#']) {
         return Err(wrong());
     }
 
     let (scheme, port_default, rest) = match text.split_once("://") {
-        None => ("http", PORT_DEFAULT, text),
+        None if policy == TlsPolicy::Optional => ("http", PORT_DEFAULT, text),
+        None => ("https", PORT_DEFAULT, text),
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => ("http", 80, rest),
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => ("https", 443, rest),
         Some(_) => return Err(wrong()),
@@ -42,6 +72,10 @@ pub fn parse(text: &str) -> Result<String, EndpointError> {
     let port = parsed.port_u16().unwrap_or(port_default);
     let url = format!("{scheme}://{}:{port}{}", parsed.host(), path.trim_end_matches('/'));
     url.parse::<Uri>().map_err(|_| wrong())?;
+
+    if scheme == "http" && policy == TlsPolicy::Required {
+        return Err(EndpointError::Unencrypted(redact(text)));
+    }
     Ok(url)
 }
 
@@ -104,7 +138,14 @@ mod tests {
     }
 
     #[test]
+    fn preferred_tls_accepts_only_an_explicit_http() {
+        assert_eq!(parse_with("a", TlsPolicy::Preferred).as_deref(), Ok("https://a:7070"));
+        assert_eq!(parse_with("http://a", TlsPolicy::Preferred).as_deref(), Ok("http://a:80"));
+    }
+
+    #[test]
     fn default_endpoint_is_normalised() {
         assert_eq!(parse(ENDPOINT_DEFAULT).as_deref(), Ok(ENDPOINT_DEFAULT));
+        assert_eq!(parse(HOST_DEFAULT).as_deref(), Ok(ENDPOINT_DEFAULT));
     }
 }

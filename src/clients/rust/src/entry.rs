@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::finite::Finite;
 use crate::{ClientError, OwnedLock, millis, to_json};
 
 /// The value of a key.
@@ -222,9 +223,9 @@ impl Put {
     /// Creates a write of this value, serialised as JSON.
     ///
     /// # Errors
-    /// If serialisation fails.
+    /// If serialisation fails, or the value contains an infinity or NaN, which JSON cannot represent.
     pub fn json(value: &impl Serialize) -> serde_json::Result<Self> {
-        Ok(Self::new(EntryValue::Json(serde_json::value::to_raw_value(value)?)))
+        Ok(Self::new(EntryValue::Json(serde_json::value::to_raw_value(&Finite(value))?)))
     }
 
     /// Sets the media type of text or bytes, such as [`FetchedEntry::content_type`].

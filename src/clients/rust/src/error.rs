@@ -122,6 +122,11 @@ impl ProblemDetails {
     /// Returns the outcome of the one attempt of a write that got this response. If the response states no
     /// outcome, as one from a proxy does, the status decides.
     pub(crate) fn attempt_outcome(&self) -> Outcome {
+        // A proxy may have sent an earlier copy of the request, of which the cluster no longer has a record.
+        if self.problem_type() == ProblemType::RequestExpired {
+            return Outcome::Unknown;
+        }
+
         let is_refused = (300..500).contains(&self.status);
         self.outcome.unwrap_or(if is_refused { Outcome::NotApplied } else { Outcome::Unknown })
     }

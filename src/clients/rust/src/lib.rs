@@ -42,6 +42,7 @@ mod call;
 mod endpoint;
 mod entry;
 mod error;
+mod finite;
 mod headers;
 mod http_transport;
 mod keys;
@@ -74,7 +75,10 @@ use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
 use self::call::{ClusterClock, HedgeBudget};
-pub use self::endpoint::{ENDPOINT_DEFAULT, EndpointError, parse as parse_endpoint};
+pub use self::endpoint::{
+    ENDPOINT_DEFAULT, EndpointError, HOST_DEFAULT, TlsPolicy, parse as parse_endpoint,
+    parse_with as parse_endpoint_with,
+};
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
@@ -161,11 +165,14 @@ impl Client {
     ///
     /// # Errors
     /// If an address is malformed, no address is given, the token contains invalid characters, the CA file
-    /// cannot be used, or the timeout or the hedge delay is zero.
+    /// cannot be used, an address has `http://` although `ca_file` or `tls` is set, or the timeout or the
+    /// hedge delay is zero.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let invalid = |detail: &str| Err(ClientError::Invalid(detail.to_owned()));
+        let has_tls = options.ca_file.is_some() || options.tls.is_some();
+        let policy = if has_tls { TlsPolicy::Required } else { TlsPolicy::Optional };
         let endpoints: Result<Vec<_>, _> =
-            options.endpoints.iter().map(|text| parse_endpoint(text)).collect();
+            options.endpoints.iter().map(|text| parse_endpoint_with(text, policy)).collect();
         let endpoints = endpoints.map_err(|error| ClientError::Invalid(error.to_string()))?;
         if endpoints.is_empty() {
             return invalid("no endpoint is configured");

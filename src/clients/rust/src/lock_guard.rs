@@ -35,6 +35,13 @@ pub enum LockError {
     Client(#[from] ClientError),
 }
 
+impl LockError {
+    /// Returns whether the cache cannot serve requests at present. See [`ClientError::is_unavailable`].
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Client(error) if error.is_unavailable())
+    }
+}
+
 /// An acquired lock, which is renewed until it is released. Dropping the guard releases it in the background.
 #[derive(Debug)]
 pub struct LockGuard {
@@ -172,7 +179,8 @@ impl LockGuard {
         }
     }
 
-    /// Releases the lock. If the cache is unavailable, the lock expires instead.
+    /// Releases the lock. If the cache is unavailable, the lock expires instead. The release continues in
+    /// the background if the caller stops waiting for it.
     ///
     /// # Errors
     /// [`LockError::Lost`] if the lock was lost before, so that the work may have overlapped with another
@@ -181,9 +189,17 @@ impl LockGuard {
     pub async fn release(self) -> Result<(), LockError> {
         let was_lost = self.is_lost();
         let _ = self.stop.send(());
-        let refusal = self.renewal.await.ok().flatten();
 
-        match self.client.release_lock(&self.lock).await {
+        // A task of its own sends the request, so that the lock is released even if this future is dropped.
+        let (client, lock, renewal) = (self.client, self.lock.clone(), self.renewal);
+        let release = tokio::spawn(async move {
+            let refusal = renewal.await.ok().flatten();
+            (refusal, client.release_lock(&lock).await)
+        });
+        // The task is cancelled only if the runtime shuts down. The lock then expires instead.
+        let (refusal, released) = release.await.unwrap_or((None, Ok(true)));
+
+        match released {
             Ok(true) if let Some(refusal) = refusal => Err(refusal.into()),
             _ if was_lost => Err(LockError::Lost(self.lock.name)),
             Ok(false) => Err(LockError::Lost(self.lock.name)),

@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ENDPOINT_DEFAULT;
+use crate::HOST_DEFAULT;
 use crate::endpoint::redact;
 
 /// The options of a client. Their debug output omits the token.
 #[derive(Clone)]
 pub struct ClientOptions {
     /// The nodes or load balancers, in order of preference. `node-1` means port 7070, while `http://node-1`
-    /// and `https://node-1` mean ports 80 and 443. A URL may have a path prefix.
+    /// and `https://node-1` mean ports 80 and 443. A URL may have a path prefix. With `ca_file` or `tls`,
+    /// `node-1` means `https`, and `http://` is refused.
     pub endpoints: Vec<String>,
     /// The access token, if the cluster requires authentication.
     pub token: Option<String>,
@@ -37,7 +38,7 @@ pub struct ClientOptions {
 impl Default for ClientOptions {
     fn default() -> Self {
         Self {
-            endpoints: vec![ENDPOINT_DEFAULT.to_owned()],
+            endpoints: vec![HOST_DEFAULT.to_owned()],
             token: None,
             ca_file: None,
             tls: None,

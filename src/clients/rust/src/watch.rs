@@ -100,7 +100,8 @@ pub enum ChangeEvent {
     },
     /// Keys were invalidated by prefix or by tag. Each is also reported as [`Self::Removed`] within a minute.
     Invalidated,
-    /// Confirms that no change is missing. See [`ChangeStream::age`].
+    /// Confirms that no change is missing. Only a [`ChangeStream`] has this event. See
+    /// [`ChangeStream::age`].
     Progress,
 }
 

@@ -10,7 +10,8 @@ use futures_util::{Stream, StreamExt};
 use crate::{ChangeEvent, Client, ClientError, WatchOptions};
 
 /// A stream of changes, which resumes at another node without a gap. It ends only after an error, such as a
-/// revoked token. Dropping it closes the watch. See [`Client::watch`].
+/// revoked token. Dropping it closes the watch. It never yields [`ChangeEvent::Progress`]. See
+/// [`Client::watch`].
 pub struct Watch {
     /// The events, each with the cursor that follows it.
     events: BoxStream<'static, (Result<ChangeEvent, ClientError>, Option<String>)>,
@@ -29,11 +30,14 @@ impl Stream for Watch {
     type Item = Result<ChangeEvent, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some((event, cursor)) = ready!(self.events.poll_next_unpin(context)) else {
-            return Poll::Ready(None);
-        };
-        self.cursor = cursor;
-        Poll::Ready(Some(event))
+        while let Some((event, cursor)) = ready!(self.events.poll_next_unpin(context)) {
+            // A progress event reports no change, but its cursor keeps an idle watch resumable.
+            self.cursor = cursor;
+            if !matches!(event, Ok(ChangeEvent::Progress)) {
+                return Poll::Ready(Some(event));
+            }
+        }
+        Poll::Ready(None)
     }
 }
 

@@ -117,7 +117,7 @@ async fn next_events(watch: &mut Watch, count: usize) -> Result<Value, Failure> 
     let mut events = Vec::new();
     while events.len() < count {
         events.push(match watch.try_next().await?.ok_or_else(|| invalid("the watch has ended"))? {
-            ChangeEvent::Progress => continue,
+            ChangeEvent::Progress => json!({ "type": "progress" }),
             ChangeEvent::Reset => json!({ "type": "reset" }),
             ChangeEvent::Flushed { .. } | ChangeEvent::Invalidated => json!({ "type": "invalidate" }),
             ChangeEvent::Put { key, version, entry, .. } => {

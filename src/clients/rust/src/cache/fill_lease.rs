@@ -30,7 +30,7 @@ const FILL_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The result of a read that requests the fill lease.
 pub(super) enum Lookup {
     /// The cached value, or `None` if the key is known to be absent at the origin.
-    Found(Option<Cached>),
+    Found(Option<EntryValue>),
     /// The caller must load the key. There is a cached value if this is a refresh, that is, a load shortly
     /// before the value expires.
     Granted(FillLease, Option<EntryValue>),
@@ -38,13 +38,6 @@ pub(super) enum Lookup {
     Busy,
     /// The caller must load the key without the cache, because the circuit breaker is open.
     Bypassed,
-}
-
-/// A value in the cache.
-pub(super) struct Cached {
-    pub(super) value: EntryValue,
-    /// `None` if the value is from another caller in this process.
-    pub(super) version: Option<u64>,
 }
 
 /// The timing of a lookup.
@@ -58,12 +51,6 @@ pub(super) struct Times {
     pub(super) refresh: Duration,
     /// How long the server waits for another caller's load.
     pub(super) wait: Duration,
-}
-
-impl From<FetchedEntry> for Cached {
-    fn from(entry: FetchedEntry) -> Self {
-        Self { value: entry.value, version: Some(entry.version) }
-    }
 }
 
 /// Reads a key, and requests its fill lease if it is missing or due for a refresh.
@@ -87,7 +74,7 @@ pub(super) async fn look_up(
             Ok((received, response)) => {
                 let entry = received.entry()?;
                 if times.refresh.is_zero() || entry.expires_in.is_none_or(|ttl| ttl > times.refresh) {
-                    return Ok(Lookup::Found(Some(entry.into())));
+                    return Ok(Lookup::Found(Some(entry.value)));
                 }
                 response.endpoint
             }
@@ -124,7 +111,7 @@ async fn request_lease(
 ) -> Result<Lookup, ClientError> {
     let (cached, token) = match client.call(request).await {
         Ok(response) => {
-            let cached = Cached::from(FetchedEntry::parse(&response.body)?);
+            let cached = FetchedEntry::parse(&response.body)?.value;
             (Some(cached), headers::parse(&response.headers, &headers::FILL))
         }
         Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {
@@ -142,7 +129,7 @@ async fn request_lease(
         Arc::new(Grant { client: client.clone(), flights: flights.clone(), key: key.to_owned(), token });
     // A task of its own renews the lease, so that a loader which blocks its task does not lose it.
     let renewal = tokio::spawn(grant.clone().keep(times)).abort_handle();
-    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached.map(|cached| cached.value)))
+    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached))
 }
 
 /// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the

@@ -20,7 +20,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
 use self::circuit_breaker::CircuitBreaker;
-use self::fill_lease::{Cached, FillLease, Lookup};
+use self::fill_lease::{FillLease, Lookup};
 use self::flights::{FlightResult, Flights, Role};
 pub use self::serializer::{Json, Serializer, SerializerError};
 use crate::{Client, ClientError, EntryValue, NODE_WAIT_MAX, Put, after};
@@ -59,9 +59,17 @@ pub enum LoadError<E> {
     /// say, database ids instead of cache keys would otherwise get every key cached as absent.
     #[error("the loader returned the key {0:?}, which it was not given")]
     UnrequestedKey(String),
-    /// A loaded value could not be serialised, or not deserialised again.
+    /// A cached value could not be deserialised, or a loaded one could not be serialised and deserialised
+    /// again. The key is left unchanged.
     #[error("the serializer failed")]
     Serializer(#[source] SerializerError),
+}
+
+impl<E> LoadError<E> {
+    /// Returns whether the cache cannot serve requests at present. See [`ClientError::is_unavailable`].
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Unavailable(_))
+    }
 }
 
 /// Reads values, and loads missing ones once for all callers in the cluster.
@@ -114,8 +122,7 @@ impl fmt::Debug for TagsOf {
 /// A key that this caller loads.
 struct Load {
     key: String,
-    /// `None` if the loaded value is not to be stored, because the cache is unavailable or its value cannot
-    /// be deserialized.
+    /// `None` if the loaded value is not to be stored, because the cache is unavailable.
     lease: Option<FillLease>,
     /// The value that is being refreshed.
     cached: Option<Bytes>,
@@ -259,9 +266,6 @@ impl<S> Cache<S> {
         // The end of all waits. It is set when the first wait begins.
         let mut until = None;
 
-        // The keys whose cached values this call has tried to delete, which it does only once for each.
-        let mut discarded = BTreeSet::new();
-
         loop {
             // Look up the next batch of keys. The key that the last iteration waited for is part of that
             // batch.
@@ -281,25 +285,18 @@ impl<S> Cache<S> {
             for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
                 match lookup {
                     Ok(Lookup::Found(None)) => {}
-                    Ok(Lookup::Found(Some(Cached { value, version }))) => {
+                    Ok(Lookup::Found(Some(value))) => {
                         let bytes = value.into_serialized(self.serializer.is_json());
-                        if let Some(value) = self.deserialize_cached(&key, &bytes) {
-                            found.insert(key, value);
-                        } else if let Some(version) = version.filter(|_| discarded.insert(key.clone())) {
-                            // Delete the value that cannot be deserialized. If the deletion fails, the next
-                            // lookup finds the same value and takes the branch below.
-                            drop(self.client.delete_if_version(&key, version).await);
-                            unread.insert(key);
-                        } else {
-                            // Load the value without caching it: another application may keep writing values
-                            // that cannot be deserialized.
-                            loads.push(Load { key, lease: None, cached: None });
-                        }
+                        let value = self.deserialize::<T, E>(&key, &bytes)?;
+                        found.insert(key, value);
                     }
                     Ok(Lookup::Granted(lease, cached)) => {
+                        // A refresh must not replace a value of another type, which may be another
+                        // application's data.
                         let cached = cached.map(|value| value.into_serialized(self.serializer.is_json()));
-                        let cached =
-                            cached.filter(|bytes| self.deserialize_cached::<T>(&key, bytes).is_some());
+                        if let Some(bytes) = &cached {
+                            self.deserialize::<T, E>(&key, bytes)?;
+                        }
                         loads.push(Load { key, lease: Some(lease), cached })
                     }
                     Ok(Lookup::Busy) => drop(busy.insert(key)),
@@ -336,14 +333,13 @@ impl<S> Cache<S> {
         Ok(found)
     }
 
-    /// Deserializes a cached value. If it is not a `T`, logs a warning and returns `None`, so it counts as
-    /// a miss.
-    fn deserialize_cached<T>(&self, key: &str, bytes: &[u8]) -> Option<T>
+    fn deserialize<T, E>(&self, key: &str, bytes: &[u8]) -> Result<T, LoadError<E>>
     where
         S: Serializer<T>,
     {
-        let value = self.serializer.deserialize(bytes);
-        value.inspect_err(|error| tracing::warn!(key, %error, "a cached value cannot be deserialized")).ok()
+        self.serializer.deserialize(bytes).map_err(|error| {
+            LoadError::Serializer(format!("the value of {key:?} cannot be deserialized: {error}").into())
+        })
     }
 
     fn serialize<T, E>(
@@ -360,7 +356,11 @@ impl<S> Cache<S> {
             if !requested.contains(&key) {
                 return Err(LoadError::UnrequestedKey(key));
             }
-            all.insert(key, self.serializer.serialize(&value).map_err(LoadError::Serializer)?.into());
+
+            // A value that cannot be deserialized again must not be stored, because every hit would fail.
+            let bytes = self.serializer.serialize(&value).map_err(LoadError::Serializer)?;
+            self.deserialize::<T, E>(&key, &bytes)?;
+            all.insert(key, bytes.into());
         }
         Ok(all)
     }
@@ -425,9 +425,7 @@ impl<S> Cache<S> {
         while Instant::now() < until {
             let lookup = match self.flights.join(key) {
                 Role::Joiner(flight) => match timeout_at(until, flight.result()).await {
-                    Ok(Some(FlightResult::Filled(value))) => {
-                        Ok(Lookup::Found(value.map(|bytes| Cached { value: bytes.into(), version: None })))
-                    }
+                    Ok(Some(FlightResult::Filled(value))) => Ok(Lookup::Found(value.map(EntryValue::from))),
                     Ok(Some(FlightResult::Failed(message))) => return Err(LoadError::SharedLoad(message)),
                     Ok(None) => self.look_up(key, Duration::ZERO).await,
                     Err(_) => break,

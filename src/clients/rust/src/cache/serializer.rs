@@ -3,6 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::finite::Finite;
+
 /// Why a value could not be serialised or deserialised.
 pub type SerializerError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -27,13 +29,13 @@ pub trait Serializer<T> {
     }
 }
 
-/// JSON, which is also the default of the packages for Python and Node.js.
+/// JSON, which is also the default of the packages for Python and Node.js. It refuses infinities and NaN.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Json;
 
 impl<T: Serialize + DeserializeOwned> Serializer<T> for Json {
     fn serialize(&self, value: &T) -> Result<Vec<u8>, SerializerError> {
-        Ok(serde_json::to_vec(value)?)
+        Ok(serde_json::to_vec(&Finite(value))?)
     }
 
     fn deserialize(&self, bytes: &[u8]) -> Result<T, SerializerError> {

@@ -25,11 +25,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Backoff;
 use super::attempt::{Expect, Received, TIMED_OUT, exchange};
+use super::cluster_clock::{LocalTime, Reading};
 use crate::request::Delivery;
 use crate::routing::Endpoint;
 use crate::{
     ApiRequest, ApiResponse, Client, ClientError, Outcome, PeerError, ProblemDetails, ProblemType,
-    ResponseBody, after, headers, millis,
+    ResponseBody, after, headers,
 };
 
 /// The most attempts of one call that are in flight at once.
@@ -52,8 +53,8 @@ pub(crate) struct Call<'a> {
     timeout: Duration,
     deadline: Instant,
     identity: Option<Identity>,
-    /// Whether `restart_if_sent_expired` has started the call again.
-    has_restarted: bool,
+    /// The cluster time in the latest response, if it had one.
+    reading: Option<Reading>,
 
     /// The attempts in flight, oldest first.
     in_flight: Vec<Attempt<'a>>,
@@ -88,7 +89,7 @@ struct Identity {
 struct Attempt<'a> {
     endpoint: Endpoint,
     kind: Kind,
-    sent: Instant,
+    sent: LocalTime,
     response: BoxFuture<'a, Result<Received, PeerError>>,
 }
 
@@ -139,7 +140,7 @@ impl<'a> Call<'a> {
             timeout,
             deadline,
             identity: request.has_idempotency_key.then(|| Identity::new(client, deadline)),
-            has_restarted: false,
+            reading: None,
             in_flight: Vec::new(),
             tried: BTreeMap::new(),
             last_activity: Arc::new(Mutex::new(now)),
@@ -223,6 +224,14 @@ impl<'a> Call<'a> {
 
         self.record(ClientError::Rejected(Box::new(problem)));
         self.plan_retry();
+    }
+
+    /// Takes the cluster time from the latest response, which has reported an expired request. The estimate
+    /// may be the cause, and would then make the next write expire too.
+    pub(crate) fn replace_cluster_time(&self) {
+        if let Some(reading) = self.reading {
+            self.client.shared.clock.replace(reading);
+        }
     }
 
     /// Returns whether an attempt may have been applied, or may still be, without a response that says so.
@@ -346,7 +355,12 @@ impl<'a> Call<'a> {
 
         let (peers, expect, last_activity) = (&*self.client.peers, self.expect, self.last_activity.clone());
         let response = Box::pin(async move { exchange(peers, request, expect, limit, &last_activity).await });
-        self.in_flight.push(Attempt { endpoint, kind, sent, response });
+        self.in_flight.push(Attempt {
+            endpoint,
+            kind,
+            sent: self.client.shared.clock.local_time(),
+            response,
+        });
         Ok(())
     }
 
@@ -401,8 +415,9 @@ impl<'a> Call<'a> {
 
         let shared = &self.client.shared;
         let cluster_time_ms = headers::parse(&headers, &headers::CLUSTER_TIME);
-        if let Some(time_ms) = cluster_time_ms {
-            shared.clock.observe(time_ms, sent);
+        self.reading = cluster_time_ms.map(|time_ms| Reading { time_ms, sent });
+        if let Some(reading) = self.reading {
+            shared.clock.observe(reading);
         }
         shared.endpoints.report_response(&endpoint.url);
         self.overtaken_by = (position > 0).then_some(kind);
@@ -420,6 +435,9 @@ impl<'a> Call<'a> {
         }
 
         let mut problem = ProblemDetails::parse(status.as_u16(), &body).with_response(&url, &headers);
+        if problem.problem_type() == ProblemType::RequestExpired {
+            self.replace_cluster_time();
+        }
 
         // A request to a discovered address names the expected cluster, and a node of another cluster
         // refuses it with 421 (Misdirected Request).
@@ -448,7 +466,7 @@ impl<'a> Call<'a> {
             let detail = "the discovered address belongs to another cluster".to_owned();
             self.record(ClientError::Unreachable { endpoint: url, detail, is_untrusted: false });
             self.plan_retry();
-        } else if !self.restart_if_sent_expired(&problem, cluster_time_ms, sent) {
+        } else {
             self.handle_refusal(problem);
         }
         None
@@ -489,32 +507,6 @@ impl<'a> Call<'a> {
         self.overtaken_by = None;
         self.record(ClientError::Rejected(Box::new(problem)));
         self.next = Next::Nothing;
-    }
-
-    /// Starts the call again, once, if the validity of its only attempt had ended before the attempt was
-    /// sent. That happens if the client's clock has stood still, so that its estimate of the cluster time
-    /// is too low. No node can have executed such an attempt, so a new idempotency key is safe.
-    fn restart_if_sent_expired(
-        &mut self,
-        problem: &ProblemDetails,
-        time_ms: Option<u64>,
-        sent: Instant,
-    ) -> bool {
-        let stated_ms = self.identity.as_ref().and_then(|identity| identity.valid_until_ms);
-        let Some((time_ms, stated_ms)) = time_ms.zip(stated_ms) else { return false };
-        let attempts: usize = self.tried.values().map(|history| history.attempts).sum();
-        let was_expired = problem.problem_type() == ProblemType::RequestExpired
-            && time_ms.saturating_sub(millis(sent.elapsed())) > stated_ms;
-        if !was_expired || attempts > 1 || self.has_restarted {
-            return false;
-        }
-
-        self.client.shared.clock.correct(time_ms, sent);
-        self.identity = Some(Identity::new(self.client, self.deadline));
-        self.has_restarted = true;
-        self.tried.clear();
-        self.next = Next::Regular { backoff_until: Instant::now() };
-        true
     }
 
     fn plan_retry(&mut self) {

@@ -9,10 +9,11 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use hyper::{HeaderMap, Request, Response};
+use hyper::{HeaderMap, Method, Request, Response};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::ClusterClock;
 use crate::{Client, ClientOptions, PeerClient, PeerError, ResponseBody, headers};
 
 /// The cluster time at which every test starts.
@@ -21,6 +22,7 @@ pub(super) const START_MS: u64 = 1_000_000;
 /// A request that a node has received.
 #[derive(Debug, Clone)]
 pub(super) struct Sent {
+    pub(super) method: Method,
     pub(super) host: String,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
@@ -77,6 +79,8 @@ pub(super) fn lost() -> Reply {
 pub(super) struct FakeNodes {
     script: Box<dyn Fn(&Sent) -> Reply + Send + Sync>,
     started: Instant,
+    /// How far the client's wall clock has been stepped, in ms.
+    wall_offset_ms: Mutex<i64>,
     requests: Mutex<Vec<Sent>>,
     pub(super) probes: Mutex<Vec<Sent>>,
 }
@@ -94,9 +98,20 @@ impl FakeNodes {
         script: impl Fn(&Sent) -> Reply + Send + Sync + 'static,
     ) -> (Client, Arc<Self>) {
         let (requests, probes) = (Mutex::default(), Mutex::default());
-        let nodes = Arc::new(Self { script: Box::new(script), started: Instant::now(), requests, probes });
+        let nodes = Arc::new(Self {
+            script: Box::new(script),
+            started: Instant::now(),
+            wall_offset_ms: Mutex::new(0),
+            requests,
+            probes,
+        });
         let endpoints = hosts.iter().map(|host| format!("http://{host}:80")).collect();
-        let client = Client::assemble(endpoints, nodes.clone(), &ClientOptions::default());
+        let mut client = Client::assemble(endpoints, nodes.clone(), &ClientOptions::default());
+
+        // The wall clock must follow the virtual time, or every pause would outdate the cluster time.
+        let clock = nodes.clone();
+        let wall_ms = move || (START_MS + clock.now_ms()).saturating_add_signed(*clock.wall_offset_ms.lock());
+        Arc::get_mut(&mut client.shared).unwrap().clock = ClusterClock::with_wall_clock(wall_ms);
         (client.token(Some("Bearer secret".parse().unwrap())), nodes)
     }
 
@@ -116,8 +131,14 @@ impl FakeNodes {
         self.started.elapsed().as_millis() as u64
     }
 
+    /// Moves the client's wall clock, but not its monotonic clock.
+    pub(super) fn step_wall_clock(&self, step_ms: i64) {
+        *self.wall_offset_ms.lock() += step_ms;
+    }
+
     fn reply_to(&self, request: &Request<Bytes>) -> Reply {
         let sent = Sent {
+            method: request.method().clone(),
             host: request.uri().host().unwrap().to_owned(),
             path: request.uri().path_and_query().unwrap().to_string(),
             headers: request.headers().clone(),

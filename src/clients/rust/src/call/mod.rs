@@ -65,8 +65,8 @@ impl Client {
     }
 
     /// Prepares a call. A write with an idempotency key states until when it may be executed, in cluster
-    /// time. If the client has no estimate of that time yet, this first requests it with a probe of
-    /// `/readyz`.
+    /// time. If the client's estimate of that time is missing or outdated, this first requests it with a
+    /// probe of `/readyz`.
     pub(crate) async fn begin<'a>(
         &'a self,
         request: &'a ApiRequest,
@@ -78,7 +78,7 @@ impl Client {
         }
         let deadline = after(timeout.saturating_add(request.wait));
 
-        if request.has_idempotency_key && self.shared.clock.time_ms_at(deadline).is_none() {
+        if request.has_idempotency_key && !self.shared.clock.is_current() {
             match self.probe(request, request.delivery.clone(), deadline).await {
                 Ok(_) => {}
                 // A request that tries each endpoint once (`OnePass`) is sent although the probe was

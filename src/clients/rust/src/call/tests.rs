@@ -7,15 +7,18 @@
 //! silent node for 5 s. A call times out after 5 s, of which a node gets 4 s. A write stays valid for 2 s
 //! beyond that timeout, so for 7 s in all.
 
-use futures_util::TryStreamExt;
 use futures_util::future::join_all;
+use futures_util::{FutureExt, TryStreamExt};
 use hyper::header::AUTHORIZATION;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::fake_nodes::{FakeNodes, Reply, START_MS, events, lost, refuse, respond, unreachable};
 use super::*;
-use crate::{Cache, Operation, OperationResult, PeerError, ProblemType, WatchOptions, headers};
+use crate::{
+    Cache, ChangeEvent, LoadError, Operation, OperationResult, PeerError, ProblemType, Put, WatchOptions,
+    headers,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -185,18 +188,68 @@ async fn retry_after_delays_one_endpoint_after_a_503_and_all_after_a_429() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_that_expired_before_it_was_sent_starts_again_once() {
-    let expired =
-        |time_ms: u64| refuse(410, "request-expired", "unknown").with("x-quorate-cluster-time-ms", time_ms);
+async fn expired_write_fails_as_unknown_and_replaces_the_cluster_time() {
+    let expired = json!({ "status": 410, "type": "/problems/request-expired" });
+    for is_batch in [false, true] {
+        // The response is so slow that its time would be ignored if it reported anything else.
+        let response = match is_batch {
+            true => respond(200, &json!({ "results": [expired] }).to_string()),
+            false => respond(410, &expired.to_string()),
+        };
+        let response = response.with("x-quorate-cluster-time-ms", 2 * START_MS).after_ms(1500);
+        let (mut client, nodes) =
+            FakeNodes::start(&["a"], move |sent| if sent.number == 0 { response.clone() } else { one() });
+        client.hedge_delay = 2 * SECOND;
 
-    // Each response shows a cluster time far beyond the validity that its request has stated.
-    let (client, nodes) = FakeNodes::start(&["a"], move |sent| expired(START_MS * (2 + sent.number as u64)));
-    let error = client.incr("k", 1).await.unwrap_err();
-    assert_eq!(error.problem_type(), Some(ProblemType::RequestExpired));
+        let error = match is_batch {
+            true => client.batch([Operation::incr("k", 1)]).await.unwrap().remove(0).unwrap_err(),
+            false => client.incr("k", 1).await.unwrap_err(),
+        };
+        assert_eq!(error.problem_type(), Some(ProblemType::RequestExpired));
+        assert_eq!((error.outcome(), nodes.requests().len()), (Outcome::Unknown, 1));
 
-    let [first, second] = &nodes.requests()[..] else { panic!("{}", nodes.timeline()) };
-    assert_ne!(first.headers[headers::IDEMPOTENCY_KEY], second.headers[headers::IDEMPOTENCY_KEY]);
-    assert_eq!(second.valid_until_ms(), Some(2 * START_MS + 7000));
+        client.incr("k", 1).await.unwrap();
+        assert_eq!(nodes.requests()[1].valid_until_ms(), Some(2 * START_MS + 1500 + 7000));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_reads_the_cluster_time_first_if_the_estimate_is_outdated() {
+    for (idle_ms, wall_step_ms, probes) in [
+        (60_000, 0, 1),
+        (60_001, 0, 2),
+        (59_900, 500, 2),
+        (0, 999, 1),
+        (0, -999, 1),
+        (0, 1000, 2),
+        (0, -1000, 2),
+        (5000, -5000, 2),
+    ] {
+        let (client, nodes) = FakeNodes::start(&["a"], |_| one());
+        client.incr("k", 1).await.unwrap();
+        sleep(Duration::from_millis(idle_ms)).await;
+        nodes.step_wall_clock(wall_step_ms);
+
+        client.incr("k", 1).await.unwrap();
+        client.incr("k", 1).await.unwrap();
+        assert_eq!(nodes.probes.lock().len(), probes, "after {idle_ms} ms and a step of {wall_step_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_response_replaces_only_an_outdated_cluster_time() {
+    for (wall_step_ms, base_ms) in [(0, START_MS), (1000, 2 * START_MS)] {
+        let slow = one().with("x-quorate-cluster-time-ms", 2 * START_MS).after_ms(1500);
+        let (mut client, nodes) =
+            FakeNodes::start(&["a"], move |sent| if sent.number == 1 { slow.clone() } else { one() });
+        client.hedge_delay = 2 * SECOND;
+        client.incr("k", 1).await.unwrap();
+        nodes.step_wall_clock(wall_step_ms);
+
+        client.get("k").await.unwrap();
+        client.incr("k", 1).await.unwrap();
+        assert_eq!(nodes.requests()[2].valid_until_ms(), Some(base_ms + 1500 + 7000));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -293,6 +346,98 @@ async fn cache_reads_text_as_a_string() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cached_value_that_cannot_be_deserialized_is_an_error_and_stays() {
+    let list = || respond(200, r#"{"value":["a"],"version":1,"expires_in_ms":500}"#);
+    let load = async || -> Result<Option<u32>, String> { panic!("the loader must not run") };
+
+    let (client, nodes) = FakeNodes::start(&["a"], move |_| list());
+    let read = Cache::new(client).get_or_load("k", load).await;
+    assert!(matches!(read, Err(LoadError::Serializer(_))), "{read:?}");
+    assert_eq!(nodes.requests().len(), 1);
+
+    // A refresh must not replace the value either.
+    let (client, _) = FakeNodes::start(&["a"], move |_| list().with("x-quorate-fill", 7));
+    let read = Cache::new(client).refresh(SECOND).get_or_load("k", load).await;
+    assert!(matches!(read, Err(LoadError::Serializer(_))), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loaded_value_that_cannot_be_deserialized_is_not_stored() {
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    struct Lossy {
+        #[serde(rename(serialize = "other"))]
+        field: u8,
+    }
+
+    let (client, nodes) =
+        FakeNodes::start(&["a"], |_| refuse(404, "miss", "not_applied").with("x-quorate-fill", 7));
+    let read = Cache::new(client).get_or_load("k", async || Ok::<_, String>(Some(Lossy { field: 1 }))).await;
+    assert!(matches!(read, Err(LoadError::Serializer(_))), "{read:?}");
+    assert!(nodes.requests().iter().all(|sent| sent.method != Method::PUT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_error_type_reports_an_outage_as_unavailable() {
+    let (client, _) = FakeNodes::start(&["a"], |_| unreachable());
+    assert!(client.incr("k", 1).await.unwrap_err().is_unavailable());
+    assert!(client.lock("l", SECOND, Duration::ZERO).await.unwrap_err().is_unavailable());
+
+    let load = async || Ok::<_, String>(Some(1));
+    assert!(Cache::new(client).get_or_load("k", load).await.unwrap_err().is_unavailable());
+}
+
+#[test]
+fn number_that_json_cannot_represent_is_refused() {
+    use crate::{Json, Serializer};
+
+    for number in [f64::INFINITY, f64::NEG_INFINITY, f64::NAN] {
+        let nested = std::collections::BTreeMap::from([("a".to_owned(), vec![(1, Some(number))])]);
+        assert!(Put::json(&number).is_err() && Put::json(&(number as f32)).is_err(), "{number}");
+        assert!(Put::json(&nested).is_err() && Json.serialize(&nested).is_err(), "{number}");
+    }
+
+    let raw = serde_json::value::RawValue::from_string("1.10".to_owned()).unwrap();
+    let put = Put::json(&(1.5, None::<f64>, u128::MAX, raw, Ok::<_, ()>('a'), SECOND)).unwrap();
+    let expected = format!(r#"[1.5,null,{},1.10,{{"Ok":"a"}},{{"secs":1,"nanos":0}}]"#, u128::MAX);
+    assert_eq!(put.value.bytes(), expected.as_bytes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_release_still_releases_the_lock() {
+    let lock = r#"{"name":"l","owner":"o","fence":1,"expires_in_ms":1}"#;
+    let (client, nodes) = FakeNodes::start(&["a"], |_| respond(200, lock));
+    let guard = client.lock("l", 30 * SECOND, Duration::ZERO).await.unwrap();
+    assert!(guard.release().now_or_never().is_none());
+
+    // Virtual time advances only when no task can run.
+    sleep(SECOND).await;
+    assert_eq!(nodes.requests().last().unwrap().method, Method::DELETE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_event_moves_the_cursor_of_a_watch_and_is_not_delivered() {
+    let (client, _) = FakeNodes::start(&["a"], |_| events("event: progress\nid: 1\ndata: {}\n\n"));
+    let mut watch = client.watch(WatchOptions::default()).await.unwrap();
+    assert!(timeout(SECOND, watch.try_next()).await.is_err());
+    assert_eq!(watch.cursor(), Some("1"));
+}
+
+#[test]
+fn client_with_tls_settings_uses_only_https() {
+    let tls = std::sync::Arc::new(crate::tls::trusting(rustls::RootCertStore::empty()).with_no_client_auth());
+    let client = |endpoint: &str| {
+        let (endpoints, tls) = (vec!["https://b".to_owned(), endpoint.to_owned()], Some(tls.clone()));
+        Client::new(crate::ClientOptions { endpoints, tls, ..Default::default() })
+    };
+
+    assert_eq!(&*client("a").unwrap().route(None)[1].url, "https://a:7070");
+    assert_eq!(&*client("a:80").unwrap().route(None)[1].url, "https://a:80");
+    for endpoint in ["http://a", "HTTP://a:7070"] {
+        assert!(client(endpoint).unwrap_err().to_string().contains("https://"), "{endpoint}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_resumes_from_its_cursor_at_the_next_node() {
     let progress = "event: progress\nid: 1\ndata: {}\n\n";
 
@@ -305,10 +450,8 @@ async fn watch_resumes_from_its_cursor_at_the_next_node() {
     ] {
         let (client, nodes) = pair(first, events("event: reset\nid: 2\ndata: {}\n\n"));
         let mut watch = client.watch(WatchOptions::default()).await.unwrap();
-        for cursor in ["1", "2"] {
-            watch.try_next().await.unwrap().unwrap();
-            assert_eq!(watch.cursor(), Some(cursor));
-        }
+        assert!(matches!(watch.try_next().await, Ok(Some(ChangeEvent::Reset))));
+        assert_eq!(watch.cursor(), Some("2"));
         assert_eq!(nodes.timeline(), timeline);
         assert_eq!(nodes.requests()[1].headers[headers::LAST_EVENT_ID], "1");
     }
