@@ -41,7 +41,7 @@ use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::plural;
-use quorate_client::parse_endpoint;
+use quorate_client::parse_endpoint_with;
 use quorate_cluster::backup_repository::BackupStorage;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::redact::redact_url;
@@ -180,7 +180,10 @@ impl Importer<'_> {
         let args = self.args;
         // A URL with credentials is rejected. Mask them before splitting the list, or a comma in a password
         // would put a part of the password into the error message.
-        let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
+        let endpoints: Result<Vec<_>, _> = redact_url(&args.source)
+            .split(',')
+            .map(|text| parse_endpoint_with(text, session.tls_policy))
+            .collect();
         let endpoints = endpoints.map_err(|error| {
             Failure::usage("Invalid HTTP address of the cluster to import from", error.to_string())
         })?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
-use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails, tls_from_files};
+use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails, TlsPolicy, tls_from_files};
 use quorate_primitives::outcome::Outcome;
 use quorate_transport::tls::Dialer;
 use serde::de::DeserializeOwned;
@@ -208,7 +208,7 @@ fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
 /// Recognises a wrong scheme or port by the text of hyper's or rustls's error. It only selects a hint.
 fn endpoint_mistake(message: &str) -> Option<&'static str> {
     const HINTS: [(&str, &str); 3] = [
-        ("InvalidContentType", "this port does not use TLS: use http:// in --endpoint"),
+        ("InvalidContentType", "this port does not use TLS: use http:// in --endpoint, without --ca-file"),
         ("this port speaks TLS", "this port uses TLS: use https:// in --endpoint, and pass --ca-file"),
         (
             "invalid HTTP version",
@@ -249,7 +249,7 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
 /// The TLS flags of every command that connects to a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TlsFlags {
-    /// CA certificates (PEM) that verify https:// endpoints [default: the system's]
+    /// CA certificates (PEM) that verify the nodes; makes https mandatory [default: the system's]
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CA_FILE")]
     ca_file: Option<PathBuf>,
     /// Client certificate (PEM), for nodes that require one
@@ -273,6 +273,15 @@ impl TlsFlags {
     pub fn dialer(&self) -> Result<Option<Dialer>, Failure> {
         let Some(ca) = &self.ca_file else { return Ok(None) };
         Dialer::from_files(ca, self.cert_and_key()).map(Some).map_err(unusable_tls_files)
+    }
+
+    /// Returns the policy for endpoints. A CA file or a client certificate makes TLS mandatory.
+    pub(crate) fn policy(&self) -> TlsPolicy {
+        if self.ca_file.is_some() || self.cert_file.is_some() {
+            TlsPolicy::Required
+        } else {
+            TlsPolicy::Optional
+        }
     }
 
     fn cert_and_key(&self) -> Option<(&Path, &Path)> {

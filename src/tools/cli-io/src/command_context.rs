@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
+use quorate_client::{EndpointError, HOST_DEFAULT, TlsPolicy, parse_endpoint, parse_endpoint_with};
 use quorate_config::{ConfigError, units};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ pub struct GlobalArgs {
         env = "QUORATE_ENDPOINT",
         hide_env_values = true,
         value_delimiter = ',',
-        value_parser = parse_endpoint
+        value_parser = check_endpoint
     )]
     pub endpoints: Vec<String>,
     /// File with the access token; QUORATE_TOKEN may hold the token itself
@@ -46,6 +46,30 @@ pub struct GlobalArgs {
     pub output: Format,
     #[command(flatten)]
     tls: TlsFlags,
+}
+
+impl GlobalArgs {
+    /// Returns the URLs of the endpoints that the user has given.
+    ///
+    /// # Errors
+    /// Fails if an endpoint has `http://` although there is a CA file or a client certificate.
+    pub fn endpoint_urls(&self) -> Result<Vec<String>, Failure> {
+        self.endpoints.iter().map(|text| self.endpoint_url(text)).collect()
+    }
+
+    fn endpoint_url(&self, text: &str) -> Result<String, Failure> {
+        parse_endpoint_with(text, self.tls.policy())
+            .map_err(|error| Failure::usage("Invalid --endpoint", error.to_string()))
+    }
+}
+
+/// Validates an endpoint and returns it as it was written, because the scheme of a bare host depends on the
+/// TLS flags.
+///
+/// # Errors
+/// Fails if the text is not an endpoint.
+pub fn check_endpoint(text: &str) -> Result<String, EndpointError> {
+    parse_endpoint(text).map(|_| text.to_owned())
 }
 
 /// The read consistency level.
@@ -74,6 +98,8 @@ pub struct ApiSession {
     pub output: Output,
     /// The timeout for changes to the cluster.
     pub change_timeout: Duration,
+    /// The policy for further endpoints that a command's own arguments name.
+    pub tls_policy: TlsPolicy,
     /// Whether the user gave `--timeout`, which then limits the whole wait for a change.
     has_timeout: bool,
     consistency: ConsistencyArg,
@@ -104,15 +130,16 @@ impl ApiSession {
     /// Creates a session from these flags, without connecting.
     ///
     /// # Errors
-    /// Fails if a TLS file cannot be used, or the token file cannot be read or contains no token.
+    /// Fails if an endpoint is refused, a TLS file cannot be used, or the token file cannot be read or
+    /// contains no token.
     pub fn new(global: GlobalArgs) -> Result<Self, Failure> {
         let token = access_token::authorization(
             global.token_file.as_deref(),
             std::env::var_os(access_token::TOKEN_ENV),
         )?;
-        let mut endpoints = global.endpoints;
+        let mut endpoints = global.endpoint_urls()?;
         if endpoints.is_empty() {
-            endpoints.push(ENDPOINT_DEFAULT.to_owned());
+            endpoints.push(global.endpoint_url(HOST_DEFAULT)?);
         }
         let timeout = global.timeout.unwrap_or(DATA_TIMEOUT_DEFAULT);
         let client = ApiClient::from_flags(endpoints, timeout, &global.tls)?;
@@ -120,6 +147,7 @@ impl ApiSession {
             client: client.with_token(token),
             output: Output::new(global.output),
             change_timeout: global.timeout.unwrap_or(CHANGE_TIMEOUT_DEFAULT),
+            tls_policy: global.tls.policy(),
             has_timeout: global.timeout.is_some(),
             consistency: global.consistency,
         })

@@ -208,7 +208,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Bigkeys(args) => run_with_session("bigkeys", cli.global, key_stats::big_keys, args),
         Subcommands::Watch(args) => run_with_session("watch", cli.global, watch::run, args),
 
-        Subcommands::Mirror(args) => run_with_session("mirror", cli.global, mirror::run, args),
+        Subcommands::Mirror(args) => {
+            // A mirror uses only `--from` and `--to`, so an `http` endpoint in the environment is no error.
+            let mut global = cli.global;
+            global.endpoints.clear();
+            run_with_session("mirror", global, mirror::run, args)
+        }
         Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
         Subcommands::Export(args) => run_with_session("export", cli.global, export::run, args),
         Subcommands::Import(args) => run_with_session("import", cli.global, quorate_backup_import::run, args),
@@ -244,7 +249,7 @@ fn run_with_session<A>(
             output::stderr(&format!("warning: {warning}\n"));
         }
     }
-    let given = global.endpoints.clone();
+    let given = global.endpoint_urls()?;
     block_on(command(ApiSession::new(global)?, args)).map_err(|failure| failure.resolve_hint(name, &given))
 }
 

@@ -71,6 +71,20 @@ fn every_documented_command_parses() {
 }
 
 #[test]
+fn tls_flags_make_https_mandatory() {
+    let urls = |flags: &str| {
+        let line = format!("quorate get k {flags}");
+        Cli::try_parse_from(line.split(' ')).unwrap().global.endpoint_urls().ok()
+    };
+
+    assert_eq!(urls("--endpoint a").unwrap(), ["http://a:7070"]);
+    for tls in ["--ca-file ca.pem", "--cert-file c.pem --key-file c.key"] {
+        assert_eq!(urls(&format!("--endpoint a {tls}")).unwrap(), ["https://a:7070"]);
+        assert_eq!(urls(&format!("--endpoint a,http://b {tls}")), None);
+    }
+}
+
+#[test]
 fn invalid_command_lines_are_rejected() {
     let lines = [
         "quorate",

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_backup_import::redis_client::RedisAddress;
 use quorate_cli_io::api_client::read_failed;
-use quorate_cli_io::command_context::ApiSession;
+use quorate_cli_io::command_context::{ApiSession, check_endpoint};
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::text_format::plural;
-use quorate_client::{Mirror, MirrorStats, parse_endpoint};
+use quorate_client::{Mirror, MirrorStats, TlsPolicy, parse_endpoint_with};
 use quorate_primitives::redact::redact_url;
 use quorate_telemetry::metrics::Scrape;
 use tokio::net::TcpListener;
@@ -40,7 +40,7 @@ const KAFKA: &str = "for kafka://HOST:PORT/TOPIC, build with: cargo build --rele
 #[derive(Debug, clap::Args)]
 pub(crate) struct MirrorArgs {
     /// HTTP addresses of nodes of the source cluster
-    #[arg(long, value_name = "URL", required = true, value_delimiter = ',', value_parser = parse_endpoint)]
+    #[arg(long, value_name = "URL", required = true, value_delimiter = ',', value_parser = check_endpoint)]
     from: Vec<String>,
     /// HTTP addresses of nodes of the destination cluster, redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or
     /// kafka://HOST:PORT/TOPIC
@@ -95,8 +95,17 @@ impl Totals {
 }
 
 pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Failure> {
+    // The TLS flags apply to both clusters, but one of them may have no TLS.
+    let policy = match session.tls_policy {
+        TlsPolicy::Required => TlsPolicy::Preferred,
+        other => other,
+    };
+    let sources: Result<Vec<String>, _> =
+        args.from.iter().map(|text| parse_endpoint_with(text, policy)).collect();
+    let sources = sources.map_err(|error| Failure::usage("Invalid --from", error.to_string()))?;
+
     let namespace = args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT);
-    let from = session.client.inner_at(args.from.clone()).namespace(namespace);
+    let from = session.client.inner_at(sources).namespace(namespace);
     let running = RunningMirrors::default();
 
     if redis::is_url(&args.to) {
@@ -124,7 +133,8 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
         return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
     }
 
-    let endpoints: Result<Vec<String>, _> = args.to.split(',').map(parse_endpoint).collect();
+    let endpoints: Result<Vec<String>, _> =
+        args.to.split(',').map(|text| parse_endpoint_with(text, policy)).collect();
     let endpoints =
         endpoints.map_err(|error| Failure::usage("Invalid --to", error.to_string()).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(namespace);
