@@ -263,8 +263,6 @@ func (d *driver) executeOnLock(r request) (any, error) {
 		return lock.Err() != nil, nil
 	}
 
-	// In the protocol, a fenced write without a TTL keeps that of the key.
-	r.KeepTTL = r.TTLMs == nil
 	_, err = lock.Set(ctx, string(r.Key), r.Value, r.options()...)
 	return true, err
 }
