@@ -46,6 +46,7 @@ TIMEOUT_MS = 4_000
 # Even half of this timeout, after which a call hedges regardless of the budget, is longer than a step.
 ENDLESS_MS = 200_000
 HEDGE_MS = 100
+HOUR_MS = 3_600_000
 # A write's validity ends this long after the deadline of its call.
 VALIDITY_MARGIN_MS = 2_000
 TOKEN = "qrt_secret-0123456789abcdef"
@@ -164,17 +165,53 @@ async def test_long_timeout_states_a_validity_that_the_cluster_accepts(s):
     equal(await a.incr(s.key), "1")
 
 
-@for_each_http_client
-async def test_write_that_expired_before_it_was_sent_starts_again(s):
-    async def an_hour_ago(request):
-        response = await forward(request)
-        response.headers["x-quorate-cluster-time-ms"] = int(response.headers["x-quorate-cluster-time-ms"]) - 3_600_000
-        return response
+async def an_hour_ago(request):
+    """Gives the client the estimate that it would have after its machine has slept for an hour."""
+    response = await forward(request)
+    response.headers["x-quorate-cluster-time-ms"] = int(response.headers["x-quorate-cluster-time-ms"]) - HOUR_MS
+    return response
 
-    endpoint = await s.endpoint(background_script=in_order(an_hour_ago, forward))
+
+# A client ignores the cluster time of other responses that take longer than a second.
+FAST_AND_SLOW = (forward, forward_after(1.2))
+
+
+@for_each_http_client
+async def test_expired_write_is_unknown_and_corrects_the_cluster_time(s):
+    for count, script in enumerate(FAST_AND_SLOW, 1):
+        # Every probe reports the wrong time, so only the refusal can correct it.
+        endpoint = await s.endpoint(in_order(script, forward), background_script=an_hour_ago)
+        a = await s.client(endpoint)
+        await a.incr(s.key).raises("request-expired", outcome="unknown")
+        equal(len(endpoint.attempts), 1, "the number of attempts")
+        equal(await a.incr(s.key), str(count))
+
+
+@for_each_http_client
+async def test_expired_write_in_a_batch_is_unknown_and_corrects_the_cluster_time(s):
+    operations = [{"op": "get", "key": s.name("missing")}, {"op": "incr", "key": s.key, "by": "1"}]
+    for count, script in enumerate(FAST_AND_SLOW, 1):
+        endpoint = await s.endpoint(in_order(script, forward), background_script=an_hour_ago)
+        a = await s.client(endpoint)
+        _, expired = await a.send("kv_batch", operations=operations)
+        equal((expired.get("error"), expired.get("outcome")), ("request-expired", "unknown"))
+        equal(len(endpoint.attempts), 1, "the number of attempts")
+        equal(await a.send("kv_batch", operations=operations), [{"ok": None}, {"ok": str(count)}])
+
+
+@for_each_http_client
+async def test_write_that_a_proxy_repeats_after_its_validity_is_applied_once(s):
+    async def apply_and_repeat_an_hour_later(request):
+        # The node's clock cannot jump, so the first copy gets a later validity instead.
+        request.headers["x-quorate-valid-until-ms"] = int(request.headers["x-quorate-valid-until-ms"]) + HOUR_MS
+        now_ms = (await forward(request)).headers["x-quorate-cluster-time-ms"]
+        return problem(410, "request-expired", "unknown", headers={"x-quorate-cluster-time-ms": now_ms})
+
+    endpoint = await s.endpoint(in_order(apply_and_repeat_an_hour_later, forward), background_script=an_hour_ago)
     a = await s.client(endpoint)
-    equal(await a.incr(s.key), "1")
-    equal(len({attempt.idempotency_key for attempt in endpoint.attempts}), 2, "the number of idempotency keys")
+    await a.incr(s.key).raises("request-expired", outcome="unknown")
+    equal(len({attempt.idempotency_key for attempt in endpoint.attempts}), 1, "the number of idempotency keys")
+    equal(await read(a, s.key), 1, "the counter")
 
 
 @for_each_http_client
