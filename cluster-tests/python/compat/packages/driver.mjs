@@ -65,6 +65,8 @@ function createHttpClient() {
     namespace: config.namespace ?? undefined,
     token: config.token ?? undefined,
     ca: config.ca_file ? readFileSync(config.ca_file) : undefined,
+    cert: config.cert_file ? readFileSync(config.cert_file) : undefined,
+    key: config.key_file ? readFileSync(config.key_file) : undefined,
     discovery: config.discovery ?? undefined,
     hedgeDelayMs: config.hedge_delay_ms ?? undefined,
   });

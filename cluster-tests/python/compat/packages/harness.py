@@ -25,7 +25,12 @@ from support.resp import Connection
 
 HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
 # The clients that lack each feature: `get_or_load` for many keys, and a serializer of the application's choice.
-LACKING = {"batches": ["go"], "serializers": ["python-http", "python-http-asyncio", "node-http", "go"]}
+# The Rust client can have a client certificate, but its driver has no setting for one.
+LACKING = {
+    "batches": ["go"],
+    "serializers": ["python-http", "python-http-asyncio", "node-http", "go"],
+    "client certificates": ["rust"],
+}
 
 # The timeout of a step, which is a single wait in a scenario, such as for a driver's reply.
 STEP_SECONDS_MAX = 45
@@ -82,9 +87,11 @@ async def pipeline(node, commands):
 class Proxy:
     """Forwards connections to a node. It counts requests and misses, and injects network faults."""
 
-    def __init__(self, target):
+    def __init__(self, target, host=HOST, port=0):
         # The node's port.
         self.target = target
+        self.host = host
+        self.port = port
         self.requests = 0
         self.misses = 0
         self.sent = bytearray()
@@ -98,9 +105,9 @@ class Proxy:
         self.delayed = {}
 
     async def start(self):
-        self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024)
+        self.server = await asyncio.start_server(self.serve, self.host, self.port, backlog=1024)
         self.port = self.server.sockets[0].getsockname()[1]
-        self.url = f"http://{HOST}:{self.port}"
+        self.url = f"http://{self.host}:{self.port}"
 
     async def serve(self, client_reader, client):
         node_reader, node = await asyncio.open_connection(HOST, self.target)
@@ -218,6 +225,10 @@ class Call:
         return reply
 
 
+class StartFailed(AssertionError):
+    """A driver has exited instead of becoming ready. The message has the end of its log."""
+
+
 class Driver:
     """A process that executes requests with one client package. README.md describes the protocol."""
 
@@ -234,7 +245,12 @@ class Driver:
             *program, json.dumps(settings), stdin=pipe, stdout=pipe, stderr=self.log, limit=REPLY_BYTES_MAX
         )
         line = await step(self.process.stdout.readline(), "the driver to start")
-        assert json.loads(line or "null") == {"ready": True}, f"the driver did not start: {self.end_of_log()}"
+        if not line:
+            await step(self.process.wait(), "the driver to exit")
+            with self.log:
+                raise StartFailed(f"the driver did not start: {self.end_of_log()}")
+
+        equal(json.loads(line), {"ready": True}, "the driver's first line")
         self.reader = asyncio.create_task(self.read_replies())
 
     def whole_log(self):

@@ -10,17 +10,21 @@ cluster's id.
 
 import asyncio
 import binascii
+import random
 import time
 
 import pytest
 
 from compat.packages.deployments import Certificates
 from compat.packages.endpoint import forward, lose_request, success
-from compat.packages.harness import STEP_SECONDS_MAX, equal, for_each_http_client
+from compat.packages.harness import STEP_SECONDS_MAX, Proxy, StartFailed, equal, for_each_http_client, until
 from support.cluster import Cluster
 
 SLOTS = 16_384
 TOKEN = "qrt_secret-0123456789abcdef"
+DEFAULT_PORT = 7070
+# A TLS connection begins with these bytes: the type of a handshake record, and the major version.
+TLS_HANDSHAKE = b"\x16\x03"
 
 
 @pytest.fixture(scope="module")
@@ -208,3 +212,55 @@ async def test_rejected_certificate_fails_the_call_only_if_no_endpoint_is_left(s
     for b in (await s.client(unknown_ca, ca_file=trusted.ca_file), await s.client(secure)):
         await b.incr(s.key).raises("unreachable", outcome="not_applied")
     equal(unknown_ca.requests, [])
+
+
+def tls_settings(s, certificates):
+    """Returns each of the settings that must make a client use TLS: a CA, and a client certificate without a CA."""
+    settings = [{"ca_file": certificates.ca_file}]
+    if s.target.has("client certificates"):
+        cert_file, key_file = certificates.files_of(2)
+        settings.append({"cert_file": str(cert_file), "key_file": str(key_file)})
+    return settings
+
+
+@for_each_http_client
+async def test_bare_host_means_https_for_a_client_with_a_ca(s, trusted):
+    secure = await s.endpoint(tls=trusted.server_context())
+    address = secure.url.removeprefix("https://")
+    a = await s.driver(endpoints=[address], token=TOKEN, ca_file=trusted.ca_file, timeout_ms=10_000)
+    equal(await a.incr(s.key), "1")
+    equal(secure.attempts[0].headers.get("authorization"), f"Bearer {TOKEN}")
+
+
+@for_each_http_client
+async def test_bare_host_gets_no_clear_text_from_a_client_with_a_ca_or_a_certificate(s, trusted):
+    for settings in tls_settings(s, trusted):
+        # The port is fixed, so each client needs its own loopback address. The node behind it has no TLS.
+        host = "127." + ".".join(str(random.randint(1, 254)) for _ in range(3))
+        proxy = await s.serve(Proxy(s.target.nodes[0].http, host, DEFAULT_PORT))
+        a = await s.driver(endpoints=[host], token=TOKEN, timeout_ms=4_000, **settings)
+
+        # A read needs no probe, so its first request has the token.
+        call = a.send("kv_get", key=s.key)
+        await until(lambda sent=proxy.sent: len(sent) >= len(TLS_HANDSHAKE), f"a connection to port {DEFAULT_PORT}")
+        assert proxy.sent.startswith(TLS_HANDSHAKE), f"with {settings}, the client sent {proxy.sent}"
+
+        await call.raises("unreachable", "timeout")
+        assert TOKEN.encode() not in proxy.sent, f"with {settings}, the client fell back to clear text"
+
+
+@for_each_http_client
+async def test_http_endpoint_is_refused_by_a_client_with_a_ca_or_a_certificate(s, trusted):
+    unencrypted, secure = await s.endpoint(), await s.endpoint(tls=trusted.server_context())
+    for settings in tls_settings(s, trusted):
+        # The last endpoint would get the token only after a failover, but it must be refused at once too.
+        for urls in ([unencrypted.url], [secure.url, unencrypted.url]):
+            try:
+                await s.driver(endpoints=urls, token=TOKEN, **settings)
+            except StartFailed as error:
+                assert "https" in str(error), f"the error does not name the remedy: {error}"
+                assert TOKEN not in str(error), f"the token has leaked: {error}"
+            else:
+                raise AssertionError(f"the client accepted {urls} with {settings}")
+
+    equal(unencrypted.connections, 0, "the number of connections without TLS")

@@ -25,6 +25,8 @@ type config struct {
 	Namespace    string   `json:"namespace"`
 	Token        string   `json:"token"`
 	CAFile       string   `json:"ca_file"`
+	CertFile     string   `json:"cert_file"`
+	KeyFile      string   `json:"key_file"`
 	Discovery    bool     `json:"discovery"`
 	TimeoutMs    int64    `json:"timeout_ms"`
 	HedgeDelayMs int64    `json:"hedge_delay_ms"`
@@ -63,6 +65,12 @@ func newDriver(text string) (*driver, error) {
 		if !d.options.TLS.RootCAs.AppendCertsFromPEM(certificates) {
 			return nil, fmt.Errorf("%s contains no certificate", d.config.CAFile)
 		}
+	} else if d.config.CertFile != "" {
+		certificate, err := tls.LoadX509KeyPair(d.config.CertFile, d.config.KeyFile)
+		if err != nil {
+			return nil, err
+		}
+		d.options.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
 	}
 
 	var err error

@@ -17,7 +17,8 @@ from python_driver.cache import CONFIG, AsyncDriver, SyncDriver, load, seconds
 
 
 def client_options():
-    options = {name: CONFIG[name] for name in ("namespace", "token", "ca_file", "discovery") if CONFIG.get(name)}
+    names = ("namespace", "token", "ca_file", "cert_file", "key_file", "discovery")
+    options = {name: CONFIG[name] for name in names if CONFIG.get(name)}
     return options | seconds(CONFIG, "timeout", "hedge_delay", "lease", "load_max")
 
 
