@@ -111,19 +111,17 @@ async def serializer_is_pluggable(s):
 
 @in_all_modes
 @needs("serializers")
-async def value_that_a_custom_serializer_cannot_read_is_a_miss(s):
+async def value_that_a_custom_serializer_cannot_read_is_an_error_and_stays(s):
     a = await s.driver(serializer="reversed")
-    s.loads_return(["value"])
-    batch, refreshed = [s.name(1), s.name(2)], s.name("refreshed")
-    for key in (s.key, refreshed, *batch):
-        await s.command("SET", key, "{not JSON", "PX", 50_000)
-    await all_return([a.get(s.key) for _ in range(10)], ["value"])
-    s.expect_loads(1)
-    equal(await a.get_many(batch), dict.fromkeys(batch, ["value"]))
-    equal(await a.get(refreshed, refresh_ms=LONG_MS), ["value"])
-    for key in (s.key, refreshed, *batch):
-        equal(await s.command("GET", key), ']"eulav"[', "the stored bytes")
-    await until(lambda: "cannot be deserialized" in a.end_of_log() or s.target.client == "rust", "a report")
+    s.loads_return(["a replacement"])
+    await s.command("SET", s.key, "{not JSON", "PX", 50_000)
+
+    await a.get(s.key).raises("other")
+    await a.get(s.key, refresh_ms=LONG_MS).raises("other")
+    await a.get_many([s.key]).raises("other")
+
+    equal(await s.command("GET", s.key), "{not JSON", "the stored bytes")
+    s.expect_loads(0)
 
 
 @in_all_modes
