@@ -48,7 +48,7 @@ def load(request):
     value = load_many(request, [request["key"]]).get(request["key"])
     # JSON does not preserve the `lossy` value. The scenarios check that a miss returns it in the same form
     # as a hit.
-    return {1: (1, 2)} if request.get("lossy") else value
+    return {"pair": (1, 2)} if request.get("lossy") else value
 
 
 def hit_cost_schedule(request):
