@@ -21,6 +21,7 @@ import (
 type response struct {
 	endpoint *endpoint
 	sentAt   time.Time
+	status   int
 	header   http.Header
 	// clusterTimeMs is the cluster's replicated clock, or 0 if the response does not report it.
 	clusterTimeMs int64
@@ -95,7 +96,7 @@ func (c *Client) exchange(ctx context.Context, r *request, a *attempt) (*respons
 
 	a.recordBytes()
 	body := observedReader{incoming.Body, a.recordBytes}
-	result := &response{endpoint: a.target.endpoint, sentAt: a.start, header: incoming.Header}
+	result := &response{endpoint: a.target.endpoint, sentAt: a.start, status: incoming.StatusCode, header: incoming.Header}
 	if timeMs, err := strconv.ParseInt(incoming.Header.Get(headerClusterTime), 10, 64); err == nil {
 		result.clusterTimeMs = timeMs
 	}
@@ -144,8 +145,8 @@ func (c *Client) httpRequest(ctx context.Context, r *request, to *endpoint) (*ht
 	if to.clusterID != "" {
 		outgoing.Header.Set(headerClusterID, to.clusterID)
 	}
-	if c.options.Token.reveal != nil && r.class != classProbe {
-		outgoing.Header.Set("Authorization", "Bearer "+c.options.Token.reveal())
+	if r.token.reveal != nil {
+		outgoing.Header.Set("Authorization", "Bearer "+r.token.reveal())
 	}
 	return outgoing, nil
 }

@@ -26,11 +26,15 @@ type Result struct {
 // is applied at most once, but the batch is not atomic. Check the Err of every result: the call itself fails only
 // if the cluster has returned no results at all.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
+	return c.batch(ctx, ops, nil)
+}
+
+func (c *Client) batch(ctx context.Context, ops []Op, options []ReadOption) ([]Result, error) {
 	encoded, err := c.encodeOps(ops)
 	if err != nil || len(ops) == 0 {
 		return nil, err
 	}
-	r := newRequest(classOf(ops), http.MethodPost, "/v1/batch")
+	r := newRequest(classOf(ops), http.MethodPost, "/v1/batch").with(options)
 	if err := r.setBody(object{"operations": encoded}); err != nil {
 		return nil, err
 	}

@@ -157,7 +157,11 @@ func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
 		}
 	}
 	c.needsAttempt = false
-	c.send(next)
+	if c.attempts == 0 {
+		c.send(next, AttemptFirst)
+	} else {
+		c.send(next, AttemptRetry)
+	}
 	return c.handleSilence(now)
 }
 
@@ -194,7 +198,7 @@ func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
 	c.avoidSilentEndpoints()
 	if ranked, _ := c.rank(now); len(ranked) > 0 {
 		c.hedges++
-		c.send(ranked[0]).isForced = isForced
+		c.send(ranked[0], AttemptHedge).isForced = isForced
 	}
 	return c.silentSince().Add(delay), true
 }
@@ -276,7 +280,7 @@ func (c *call) probe(ctx context.Context, targets []*target) *target {
 	return nil
 }
 
-func (c *call) send(to *target) *attempt {
+func (c *call) send(to *target, kind AttemptKind) *attempt {
 	// The oldest attempt stays, because it is the most likely one to succeed if the whole cluster is slow.
 	if len(c.inFlight) == attemptsInFlightMax {
 		oldestHedge := c.inFlight[1]
@@ -300,6 +304,7 @@ func (c *call) send(to *target) *attempt {
 
 	go func() {
 		a.response, a.err = c.client.exchange(ctx, c.request, a)
+		c.client.reportAttempt(ctx, c.request, a, kind)
 		c.ended <- a
 	}()
 	return a

@@ -10,23 +10,6 @@ import (
 	"time"
 )
 
-// Token is a credential. No format verb and no encoder shows it, even inside another struct.
-type Token struct {
-	// Reflection cannot look into a function, whereas it prints a string field even if that is not exported.
-	reveal func() string
-}
-
-// NewToken wraps the secret of a token. An empty secret means no token.
-func NewToken(secret string) Token {
-	if secret == "" {
-		return Token{}
-	}
-	return Token{func() string { return secret }}
-}
-
-// String returns a placeholder.
-func (Token) String() string { return "[redacted]" }
-
 // Options configures a Client. The zero value of each field selects its default.
 type Options struct {
 	// Endpoints are the nodes or load balancers, in order of preference. Each is a host with an optional port
@@ -34,12 +17,13 @@ type Options struct {
 	Endpoints []string
 	// Namespace is the namespace of all keys. The default is "default".
 	Namespace string
-	// Token authenticates the client.
+	// Token authenticates the client. Create it with NewToken or TokenFunc.
 	Token Token
 	// TLS has the CAs (RootCAs) and the client certificate for https. By default, the system's CAs are trusted.
 	// If it is set, an endpoint without a scheme uses https, and an http endpoint is refused.
 	TLS *tls.Config
-	// Timeout is the time for a call, with all its attempts. The default is 5 seconds.
+	// Timeout is the time for a call, with all its attempts. The default is 5 seconds. An earlier deadline of the
+	// context shortens it, and WithCallTimeout replaces it.
 	Timeout time.Duration
 	// HedgeDelay is the silence after which a call sends another attempt. The default is 300 ms. Raise it if the
 	// round trip to the cluster is longer than 100 ms.
@@ -48,6 +32,9 @@ type Options struct {
 	VoterTimeout time.Duration
 	// Discovery makes the client learn the other nodes, and send each call to a node that stores its key.
 	Discovery bool
+	// OnAttempt is called at the end of each attempt, for example to feed metrics. It must be safe for concurrent
+	// use, and quick, because the call waits for it. A panic in it is ignored.
+	OnAttempt func(Attempt)
 }
 
 // Client is a client of one namespace of one cluster. It is safe for concurrent use.
@@ -74,8 +61,8 @@ func New(options Options) (*Client, error) {
 		return nil, invalid("Timeout (%v), HedgeDelay (%v) and VoterTimeout (%v) must not be negative",
 			options.Timeout, options.HedgeDelay, options.VoterTimeout)
 	}
-	if options.Token.reveal != nil && !isPrintableASCII(options.Token.reveal()) {
-		return nil, invalid("the token must be printable ASCII; check it for a trailing newline")
+	if err := options.Token.check(); err != nil {
+		return nil, err
 	}
 
 	options.Timeout = orDefault(options.Timeout, defaultTimeout)

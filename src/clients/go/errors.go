@@ -59,11 +59,12 @@ const (
 	ErrCanceled    Kind = "canceled"     // The context was cancelled, or the client was closed.
 	ErrLockLost    Kind = "lock-lost"    // The lock may have another owner.
 	ErrWaitTimeout Kind = "wait-timeout" // Another caller is still loading the key.
+	ErrTokenFailed Kind = "token-failed" // The function of TokenFunc has failed, and nothing was sent.
 	ErrDecode      Kind = "decode"       // A value does not fit the Go type that it is read into.
 )
 
 // ErrUnavailable matches every error that a later call may not get: the cluster was unreachable, silent,
-// overloaded or without a leader until the deadline.
+// overloaded or without a leader until the deadline, or the token function has failed.
 var ErrUnavailable = errors.New("quorate: the cluster is unavailable")
 
 // Outcome states whether a write that has failed may have taken effect.

@@ -15,9 +15,10 @@ type Written struct {
 	Created bool
 }
 
-// Get reads a key, and sees every write that was acknowledged before. It fails with ErrMiss if the key is missing.
-func (c *Client) Get(ctx context.Context, key string) (Entry, error) {
-	body, err := fetch[entryBody](ctx, c, c.keyRequest(classRead, http.MethodGet, key))
+// Get reads a key, and fails with ErrMiss if it is missing. The read sees every write that was acknowledged before,
+// unless it names another Consistency.
+func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
+	body, err := fetch[entryBody](ctx, c, c.keyRequest(classRead, http.MethodGet, key).with(options))
 	return body.entry(), err
 }
 

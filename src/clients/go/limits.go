@@ -32,6 +32,12 @@ const (
 	// valueDepthMax limits the nesting of a value that is written, in which each pointer counts as a level.
 	valueDepthMax = 1000
 
+	// batchOperationsMax is the server's limit on the operations of a batch.
+	batchOperationsMax = 1000
+	// batchBytesMax limits the encoded operations in each batch of GetMany, SetMany and DeleteMany. It is far below the
+	// server's default limit, so that a batch fits into a call's timeout and is cheap to repeat.
+	batchBytesMax = 1 << 20
+
 	// avoidFor is how long calls prefer other endpoints to one that has failed or been silent.
 	avoidFor = 5 * time.Second
 	// backoffMin and backoffMax bound the delay between retries, which doubles. The actual wait is half to all of it.

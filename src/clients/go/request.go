@@ -52,6 +52,8 @@ type request struct {
 	query  url.Values
 	header http.Header
 	body   []byte
+	// token has a fixed secret. A probe has none.
+	token Token
 
 	// routingKey is the key whose replicas are preferred, if there is one.
 	routingKey *string
@@ -145,20 +147,44 @@ func fetch[B responseBody](ctx context.Context, c *Client, r *request) (body B, 
 	return response.body.(B), nil
 }
 
-// do makes a call. If a refusal has ended it, that response is returned with the error.
-func (c *Client) do(ctx context.Context, r *request) (*response, error) {
+type callTimeoutKey struct{}
+
+// WithCallTimeout is like context.WithTimeout, but a call with the returned context may also take longer than
+// Options.Timeout or Options.VoterTimeout. An ordinary deadline can only shorten a call.
+func WithCallTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithValue(ctx, callTimeoutKey{}, timeout), timeout)
+}
+
+// timeoutOf returns the time for a call, without the time for which its request waits on purpose.
+func (c *Client) timeoutOf(ctx context.Context, class class) time.Duration {
 	timeout := c.options.Timeout
-	switch r.class {
-	case classVoterChange:
+	if own, ok := ctx.Value(callTimeoutKey{}).(time.Duration); ok {
+		timeout = own
+	} else if class == classVoterChange {
 		timeout = c.options.VoterTimeout
-	case classWrite:
+	}
+
+	if class == classWrite {
 		timeout = shorter(timeout, writeTimeoutMax)
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = shorter(timeout, time.Until(deadline))
 	}
+	return timeout
+}
+
+// do makes a call. If a refusal has ended it, that response is returned with the error.
+func (c *Client) do(ctx context.Context, r *request) (*response, error) {
+	timeout := c.timeoutOf(ctx, r.class)
 	ctx, cancel := context.WithTimeout(ctx, timeout+r.wait)
 	defer cancel()
+
+	var err error
+	if r.token, err = c.options.Token.current(ctx); err != nil && r.class.isWrite() {
+		return nil, withOutcome(err, ErrNotApplied)
+	} else if err != nil {
+		return nil, err
+	}
 
 	// The node's own timeout is shorter, so that its refusal arrives before the deadline. A fill read or an
 	// invalidation is not hedged, so it gets only half, which leaves time for a second node.

@@ -12,6 +12,8 @@ type ScanOptions struct {
 	Prefix string
 	// PageSize is the most entries that one request reads. The default is that of the cluster.
 	PageSize int
+	// Consistency is the guarantee of each page.
+	Consistency Consistency
 }
 
 // Scanner iterates over entries, in the style of bufio.Scanner. It needs no closing, and is not safe for concurrent
@@ -64,6 +66,7 @@ func (b pageBody) isComplete() bool { return b.Entries != nil }
 func (s *Scanner) readPage() error {
 	r := newRequest(classRead, http.MethodGet, s.client.namespacePath("kv"))
 	r.query.Set("prefix", s.options.Prefix)
+	s.options.Consistency.applyTo(r)
 	if s.options.PageSize != 0 {
 		r.query.Set("limit", strconv.Itoa(s.options.PageSize))
 	}

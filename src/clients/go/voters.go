@@ -59,7 +59,7 @@ func (b operationBody) isComplete() bool { return b.ID != "" && b.State != "" }
 
 // changeVoters starts an operation, and polls it with hedged reads, which a node's failure does not interrupt.
 func (c *Client) changeVoters(ctx context.Context, r *request) error {
-	ctx, cancel := context.WithTimeout(ctx, c.options.VoterTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.timeoutOf(ctx, r.class))
 	defer cancel()
 
 	operation, err := fetch[operationBody](ctx, c, r)
