@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 use crate::call::Expect;
 use crate::operation::{OperationBody, ResultStatus, bodies, check_count};
 use crate::{
-    ApiRequest, Client, ClientError, Operation, OperationResult, Outcome, ProblemDetails, ProblemType,
-    to_json,
+    ApiRequest, Client, ClientError, Consistency, Operation, OperationResult, Outcome, ProblemDetails,
+    ProblemType, to_json,
 };
 
 #[derive(Serialize)]
@@ -85,9 +85,19 @@ impl Client {
         operations: impl IntoIterator<Item = Operation>,
     ) -> Result<Vec<Result<OperationResult, ClientError>>, ClientError> {
         let operations: Vec<_> = operations.into_iter().collect();
+        self.send_batch(&operations, Consistency::Linearizable).await
+    }
+
+    /// Like [`Self::batch`], with the consistency level of its reads.
+    pub(crate) async fn send_batch(
+        &self,
+        operations: &[Operation],
+        consistency: Consistency,
+    ) -> Result<Vec<Result<OperationResult, ClientError>>, ClientError> {
         let Some(first) = operations.first() else { return Ok(Vec::new()) };
-        let body = to_json(&BatchBody { operations: bodies(&operations, &self.namespace)? })?;
-        let mut request = ApiRequest::new(Method::POST, "/v1/batch").json(&body).routing_key(&first.key);
+        let body = to_json(&BatchBody { operations: bodies(operations, &self.namespace)? })?;
+        let path = format!("/v1/batch{}", consistency.query());
+        let mut request = ApiRequest::new(Method::POST, path).json(&body).routing_key(&first.key);
         request.is_write = operations.iter().any(Operation::is_write);
         let request = request.at_most_once();
 
@@ -99,7 +109,7 @@ impl Client {
                 Err(error) if merged.is_empty() => return Err(error),
                 Err(_) => break,
             };
-            let latest = match parse(&operations, &received, &endpoint) {
+            let latest = match parse(operations, &received, &endpoint) {
                 Ok(latest) => latest,
                 Err(error) => {
                     call.retry_lost(&endpoint, format!("invalid response: {error}"));

@@ -17,7 +17,7 @@ const TEXT_MAX: usize = 200;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// The request, an address or an option is not valid, and nothing was sent. An entry or a change event
-    /// that cannot be decoded is reported in this way too.
+    /// that cannot be decoded is reported in this way too, and so is the failure of a token function.
     #[error("{0}")]
     Invalid(String),
     /// No node accepted a connection. Nothing was sent.

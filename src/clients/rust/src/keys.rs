@@ -11,6 +11,28 @@ use crate::{
     ApiRequest, Client, ClientError, FetchedEntry, ProblemType, Put, PutResult, after, headers, millis,
 };
 
+/// The guarantee of a read. See `docs/concepts/guarantees.md`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Consistency {
+    /// The read sees every write that was acknowledged before it began.
+    #[default]
+    Linearizable,
+    /// The same, if clock drift is limited. The leader saves a round trip to the other voters.
+    Lease,
+    /// The read may be stale, and works without a quorum.
+    Local,
+}
+
+impl Consistency {
+    pub(crate) fn query(self) -> &'static str {
+        match self {
+            Self::Linearizable => "",
+            Self::Lease => "?consistency=lease",
+            Self::Local => "?consistency=local",
+        }
+    }
+}
+
 /// The result of a deletion.
 #[derive(Deserialize)]
 pub(crate) struct Deleted {
@@ -29,7 +51,20 @@ impl Client {
     /// # Errors
     /// If no node has served the call by its deadline, or the cluster has refused it.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<FetchedEntry>, ClientError> {
-        match self.call_json::<ReceivedEntry>(&self.request(Method::GET, key.as_ref())).await {
+        self.get_with(key, Consistency::Linearizable).await
+    }
+
+    /// Reads a key at this consistency level.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn get_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        consistency: Consistency,
+    ) -> Result<Option<FetchedEntry>, ClientError> {
+        let request = ApiRequest::for_key(Method::GET, &self.namespace, key.as_ref(), consistency.query());
+        match self.call_json::<ReceivedEntry>(&request.hedged()).await {
             Ok(received) => received.entry().map(Some),
             Err(error) if error.is_miss() => Ok(None),
             Err(error) => Err(error),

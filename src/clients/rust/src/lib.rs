@@ -24,6 +24,8 @@
 //! |---|---|
 //! | Endpoints, TLS, timeouts and discovery | [`ClientOptions`] |
 //! | Reading and writing keys | [`Client`], [`Put`] |
+//! | Many keys at once | [`Client::get_many`], [`Client::set_many`], [`Client::delete_many`] |
+//! | Rotated tokens, and metrics | [`Client::token_from`], [`Client::on_attempt`] |
 //! | Batches and transactions | [`Client::batch`], [`Transaction`] |
 //! | Scanning and watching keys | [`Client::scan`], [`Client::watch`] |
 //! | Loading missing keys without a stampede | [`Cache`] |
@@ -48,6 +50,7 @@ mod http_transport;
 mod keys;
 mod lock_guard;
 mod locks;
+mod many;
 mod mirror;
 mod near_cache;
 mod operation;
@@ -57,6 +60,7 @@ mod request;
 mod routing;
 mod scan;
 mod tls;
+mod token;
 mod transaction;
 mod voters;
 mod watch;
@@ -74,7 +78,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
-use self::call::{ClusterClock, HedgeBudget};
+use self::call::{AttemptHook, ClusterClock, HedgeBudget};
+pub use self::call::{AttemptKind, AttemptReport, AttemptResult};
 pub use self::endpoint::{
     ENDPOINT_DEFAULT, EndpointError, HOST_DEFAULT, TlsPolicy, parse as parse_endpoint,
     parse_with as parse_endpoint_with,
@@ -82,6 +87,7 @@ pub use self::endpoint::{
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
+pub use self::keys::Consistency;
 pub use self::lock_guard::{LockError, LockGuard};
 pub use self::locks::OwnedLock;
 pub use self::mirror::{
@@ -96,6 +102,7 @@ pub use self::request::{ApiRequest, ApiResponse};
 use self::routing::Endpoints;
 pub use self::scan::Scan;
 pub use self::tls::tls_from_files;
+use self::token::Token;
 pub use self::transaction::{Compare, Transaction, TransactionResult};
 pub use self::voters::Voters;
 pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOptions};
@@ -128,7 +135,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub struct Client {
     shared: Arc<Shared>,
     peers: Arc<dyn PeerClient>,
-    token: Option<HeaderValue>,
+    token: Token,
+    on_attempt: Option<AttemptHook>,
     namespace: Arc<str>,
     timeout: Duration,
     membership_timeout: Duration,
@@ -205,7 +213,8 @@ impl Client {
                 budget: HedgeBudget::default(),
             }),
             peers,
-            token: None,
+            token: Token::Fixed(None),
+            on_attempt: None,
             namespace: NAMESPACE.into(),
             timeout: options.timeout,
             membership_timeout: options.membership_timeout,
@@ -220,10 +229,11 @@ impl Client {
         if let Some(token) = &mut token {
             token.set_sensitive(true);
         }
-        Self { token, ..self }
+        Self { token: Token::Fixed(token), ..self }
     }
 
-    /// Sets the time for a call, with all its attempts.
+    /// Sets the time for a call, with all its attempts. Clones are cheap, so one call can have its own:
+    /// `client.clone().timeout(time).get(key)`.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }

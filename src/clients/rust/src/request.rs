@@ -50,6 +50,8 @@ pub struct ApiRequest {
     /// How long the node waits on purpose before it responds.
     pub(crate) wait: Duration,
     pub(crate) delivery: Delivery,
+    /// Whether the request repeats one that has failed, so that the attempt hook reports it as a retry.
+    pub(crate) is_retry: bool,
 }
 
 impl ApiRequest {
@@ -67,6 +69,7 @@ impl ApiRequest {
             timeout: None,
             wait: Duration::ZERO,
             delivery: Delivery::OnePass,
+            is_retry: false,
         }
     }
 

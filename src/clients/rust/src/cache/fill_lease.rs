@@ -73,7 +73,7 @@ pub(super) async fn look_up(
         let endpoint = match found {
             Ok((received, response)) => {
                 let entry = received.entry()?;
-                if times.refresh.is_zero() || entry.expires_in.is_none_or(|ttl| ttl > times.refresh) {
+                if is_fresh(&entry, times.refresh) {
                     return Ok(Lookup::Found(Some(entry.value)));
                 }
                 response.endpoint
@@ -100,6 +100,11 @@ pub(super) async fn look_up(
         backoff.double();
         sleep_until(retry_at).await;
     }
+}
+
+/// Returns whether an entry is not yet due for a refresh. See [`Times::refresh`].
+pub(super) fn is_fresh(entry: &FetchedEntry, refresh: Duration) -> bool {
+    refresh.is_zero() || entry.expires_in.is_none_or(|ttl| ttl > refresh)
 }
 
 async fn request_lease(

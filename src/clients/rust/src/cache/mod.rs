@@ -276,8 +276,9 @@ impl<S> Cache<S> {
             let keys: Vec<_> = std::iter::from_fn(|| unread.pop_first())
                 .take(BATCH_KEYS_MAX - usize::from(awaited.is_some()))
                 .collect();
-            let reads = stream::iter(keys).map(read);
-            let lookups: Vec<_> = reads.buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
+            let (mut lookups, others) = self.read_hits(keys).await;
+            let reads = stream::iter(others).map(read);
+            lookups.extend(reads.buffer_unordered(BATCH_REQUESTS_MAX).collect::<Vec<_>>().await);
 
             // Sort the results into hits, keys that this caller must load, and keys that another caller is
             // loading.
@@ -448,6 +449,32 @@ impl<S> Cache<S> {
         }
 
         Err(LoadError::WaitTimeout { key: key.to_owned(), wait: self.options.wait })
+    }
+
+    /// Reads keys in batches. Returns the hits and the failures, and separately the keys that need a lookup
+    /// of their own, because they are missing or due for a refresh.
+    async fn read_hits(
+        &self,
+        keys: Vec<String>,
+    ) -> (Vec<(String, Result<Lookup, ClientError>)>, Vec<String>) {
+        // A lookup begins with a read too, so a batch of one key would save nothing.
+        if keys.len() < 2 || (self.options.fail_open && self.breaker.is_open(&self.client)) {
+            return (Vec::new(), keys);
+        }
+
+        let results = self.client.get_each(&keys).await;
+        let (mut lookups, mut others) = (Vec::new(), Vec::new());
+        for (key, result) in keys.into_iter().zip(results) {
+            self.breaker.record(&result);
+            match result {
+                Ok(Some(entry)) if fill_lease::is_fresh(&entry, self.options.refresh) => {
+                    lookups.push((key, Ok(Lookup::Found(Some(entry.value)))));
+                }
+                Ok(_) => others.push(key),
+                Err(error) => lookups.push((key, Err(error))),
+            }
+        }
+        (lookups, others)
     }
 
     async fn look_up(&self, key: &str, wait: Duration) -> Result<Lookup, ClientError> {

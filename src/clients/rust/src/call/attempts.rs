@@ -23,9 +23,9 @@ use quorate_runtime::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use super::Backoff;
 use super::attempt::{Expect, Received, TIMED_OUT, exchange};
 use super::cluster_clock::{LocalTime, Reading};
+use super::{AttemptKind, Backoff};
 use crate::request::Delivery;
 use crate::routing::Endpoint;
 use crate::{
@@ -49,6 +49,8 @@ type Success = (ApiResponse, Option<ResponseBody>);
 pub(crate) struct Call<'a> {
     client: &'a Client,
     request: &'a ApiRequest,
+    /// The `Authorization` header of all attempts.
+    token: Option<HeaderValue>,
     expect: Expect,
     timeout: Duration,
     deadline: Instant,
@@ -127,6 +129,7 @@ impl<'a> Call<'a> {
     pub(super) fn new(
         client: &'a Client,
         request: &'a ApiRequest,
+        token: Option<HeaderValue>,
         expect: Expect,
         timeout: Duration,
         deadline: Instant,
@@ -136,6 +139,7 @@ impl<'a> Call<'a> {
         Self {
             client,
             request,
+            token,
             expect,
             timeout,
             deadline,
@@ -348,13 +352,23 @@ impl<'a> Call<'a> {
             self.has_unknown_attempt = true;
         }
 
+        let reporter = self.client.on_attempt.as_ref().map(|hook| {
+            hook.start(endpoint.url.clone(), self.reported_kind(kind), self.expect == Expect::ClusterTime)
+        });
+
         let untried = History { attempts: 0, not_before: sent, is_excluded: false };
         self.tried.entry(endpoint.url.clone()).or_insert(untried).attempts += 1;
         *self.last_activity.lock() = sent;
         self.next = if self.request.delivery == Delivery::Hedged { Next::Hedge } else { Next::Nothing };
 
         let (peers, expect, last_activity) = (&*self.client.peers, self.expect, self.last_activity.clone());
-        let response = Box::pin(async move { exchange(peers, request, expect, limit, &last_activity).await });
+        let response = Box::pin(async move {
+            let result = exchange(peers, request, expect, limit, &last_activity).await;
+            if let Some(reporter) = reporter {
+                reporter.finish(&result);
+            }
+            result
+        });
         self.in_flight.push(Attempt {
             endpoint,
             kind,
@@ -362,6 +376,15 @@ impl<'a> Call<'a> {
             response,
         });
         Ok(())
+    }
+
+    /// Returns what the attempt hook calls the attempt that is about to be sent.
+    fn reported_kind(&self, kind: Kind) -> AttemptKind {
+        match kind {
+            Kind::Regular if self.tried.is_empty() && !self.request.is_retry => AttemptKind::First,
+            Kind::Regular => AttemptKind::Retry,
+            Kind::Hedge | Kind::Overdraft => AttemptKind::Hedge,
+        }
     }
 
     /// Returns the time that the node has for an attempt, and when the client abandons that attempt.
@@ -382,10 +405,7 @@ impl<'a> Call<'a> {
     }
 
     fn add_headers(&self, sent: &mut HeaderMap, endpoint: &Endpoint) {
-        // A probe for the cluster time needs no token.
-        if let Some(token) = &self.client.token
-            && self.expect != Expect::ClusterTime
-        {
+        if let Some(token) = &self.token {
             sent.insert(header::AUTHORIZATION, token.clone());
         }
         if let Some(cluster_id) = &endpoint.cluster_id {

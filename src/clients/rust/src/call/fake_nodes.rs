@@ -26,6 +26,7 @@ pub(super) struct Sent {
     pub(super) host: String,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
     /// The virtual time since the start of the test.
     pub(super) at_ms: u64,
     /// How many requests, other than probes (requests for `/readyz`), came before this one.
@@ -142,6 +143,7 @@ impl FakeNodes {
             host: request.uri().host().unwrap().to_owned(),
             path: request.uri().path_and_query().unwrap().to_string(),
             headers: request.headers().clone(),
+            body: request.body().clone(),
             at_ms: self.now_ms(),
             number: self.requests.lock().len(),
         };

@@ -11,6 +11,7 @@ mod cluster_clock;
 #[cfg(test)]
 mod fake_nodes;
 mod hedge_budget;
+mod hook;
 
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(crate) use self::attempts::Call;
 pub(crate) use self::backoff::Backoff;
 pub(crate) use self::cluster_clock::ClusterClock;
 pub(crate) use self::hedge_budget::HedgeBudget;
+pub(crate) use self::hook::AttemptHook;
+pub use self::hook::{AttemptKind, AttemptReport, AttemptResult};
 use crate::request::Delivery;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
 
@@ -77,6 +80,7 @@ impl Client {
             timeout = timeout.min(WRITE_TIMEOUT_MAX);
         }
         let deadline = after(timeout.saturating_add(request.wait));
+        let token = self.token.header(deadline).await?;
 
         if request.has_idempotency_key && !self.shared.clock.is_current() {
             match self.probe(request, request.delivery.clone(), deadline).await {
@@ -90,7 +94,7 @@ impl Client {
             }
         }
 
-        Ok(Call::new(self, request, expect, timeout, deadline))
+        Ok(Call::new(self, request, token, expect, timeout, deadline))
     }
 
     /// Learns the cluster time from one of the endpoints that `request` could go to, and returns that
@@ -106,7 +110,9 @@ impl Client {
         probe.delivery = delivery;
 
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let mut call = Call::new(self, &probe, Expect::ClusterTime, timeout, deadline);
+
+        // A probe needs no token.
+        let mut call = Call::new(self, &probe, None, Expect::ClusterTime, timeout, deadline);
         Ok(call.next_success().await?.0.endpoint)
     }
 
@@ -119,6 +125,9 @@ impl Client {
         node_timeout: Duration,
         deadline: Instant,
     ) -> Result<ApiResponse, ClientError> {
+        // Each attempt below is a call of its own, but all must have the same token.
+        let client = self.clone().token(self.token.header(deadline).await?);
+
         let mut backoff = Backoff::new();
         let mut failure: Option<ClientError> = None;
         loop {
@@ -142,7 +151,8 @@ impl Client {
 
             let mut attempt = request.clone().timeout(deadline.saturating_duration_since(Instant::now()));
             attempt.delivery = Delivery::Pinned { endpoint, node_timeout };
-            let error = match self.call(&attempt).await {
+            attempt.is_retry = failure.is_some();
+            let error = match client.call(&attempt).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -162,5 +172,7 @@ impl Client {
     }
 }
 
+#[cfg(test)]
+mod application_tests;
 #[cfg(test)]
 mod tests;
