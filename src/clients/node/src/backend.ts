@@ -13,6 +13,8 @@ import type { Wait } from "./waiting.js";
  */
 export type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
 
+export type Reader = (key: string) => Promise<Lookup>;
+
 /** An encoded value for a fill, or null for the key's absence. Without `ttlMs`, the namespace's default applies. */
 export type Fill = { data: Buffer | null; ttlMs: number | undefined; tags: string[] };
 
@@ -32,6 +34,11 @@ export interface Backend {
    * lease.
    */
   read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup>;
+  /**
+   * Returns a function like `read` for these keys, whose first call reads all their hits in batches. A backend whose
+   * connection pipelines its reads does not need this.
+   */
+  batchReader?(keys: string[], leaseMs: number, call: Settings): Reader;
   /** Returns whether the lease was still valid. */
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean>;
   releaseLease(key: string, token: string): Promise<unknown>;

@@ -3,7 +3,7 @@
 // process wait in the key's `Flight`, so that at most one of them waits at the server. To fail open means to run the
 // loader without storing its result, because the cache is unavailable.
 
-import type { Backend, Lookup } from "./backend.js";
+import type { Backend, Lookup, Reader } from "./backend.js";
 import { ignoreUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
 import { callable, integer, invalid, list, settings, text } from "./options.js";
@@ -116,8 +116,8 @@ export abstract class LoadingCache {
   async #readBatch(keys: Miss[], loader: Loader, call: Settings, values: Map<string, unknown>): Promise<Miss[]> {
     const misses = new Map<string, Miss>();
     const busy = new Set<Miss>();
-    const read = async (miss: Miss) => {
-      const reply = await this.#read(miss.key, call);
+    const read = async (miss: Miss, reader: Reader | undefined) => {
+      const reply = await this.#read(miss.key, call, undefined, reader);
       if (!reply) misses.set(miss.key, miss);
       else if (hasLease(reply)) misses.set(miss.key, this.#lease(miss, reply));
       else if (mustWait(reply)) busy.add(miss);
@@ -125,7 +125,9 @@ export abstract class LoadingCache {
     };
     for (let start = 0; start < keys.length; start += BATCH_KEYS_MAX) {
       const part = keys.slice(start, start + BATCH_KEYS_MAX);
-      const failure = (await Promise.allSettled(part.map(read))).find((result) => result.status === "rejected");
+      const reader = this.#backend.batchReader?.(part.map(({ key }) => key), this.#leaseMs, call);
+      const reads = await Promise.allSettled(part.map((miss) => read(miss, reader)));
+      const failure = reads.find((result) => result.status === "rejected");
       const missing = part.flatMap(({ key }) => misses.get(key) ?? []);
       if (failure) {
         for (const { lease } of missing) void lease?.release();
@@ -156,11 +158,11 @@ export abstract class LoadingCache {
   }
 
   /** Reads the key, or returns undefined to fail open. With `wait`, it waits for another caller's lease to end. */
-  async #read(key: string, call: Settings, wait?: Wait): Promise<Lookup | undefined> {
+  async #read(key: string, call: Settings, wait?: Wait, reader?: Reader): Promise<Lookup | undefined> {
     throwIfAborted(call.signal);
     if (call.failOpen && this.#backend.hasOutage()) return undefined;
 
-    const lookup = this.#backend.read(key, this.#leaseMs, call, wait);
+    const lookup = reader ? reader(key) : this.#backend.read(key, this.#leaseMs, call, wait);
     return call.failOpen ? lookup.catch(ignoreUnavailable) : lookup;
   }
 

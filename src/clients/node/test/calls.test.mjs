@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { json } from "node:stream/consumers";
 import test from "node:test";
 import { rootCertificates } from "node:tls";
 import { inspect, promisify } from "node:util";
@@ -251,4 +252,130 @@ test("a CommonJS program loads no Redis library, and exits without closing its c
   const options = { cwd: new URL(".", import.meta.url), timeout: 30_000 };
   const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=commonjs", "-e", script], options);
   assert.equal(stdout, "1n [] []\n");
+});
+
+/** Returns a step that records the operations of each batch, and responds with the result of `respond`. */
+function batches(seen, respond) {
+  return async (response) => {
+    const { operations } = await json(response.req);
+    seen.push(operations);
+    const { status, body } = respond(operations);
+    response.writeHead(status).end(JSON.stringify(body));
+  };
+}
+
+const hit = ({ key }, fields) => ({ status: 200, key, value: key, version: 1, ...fields });
+const hits = (operations) => results(...operations.map((operation) => hit(operation)));
+const names = (count) => Array.from({ length: count }, (_, index) => `k${index}`);
+const sizes = (seen) => seen.map(({ length }) => length);
+
+test("many keys are divided by their number and by their bytes", async (t) => {
+  const seen = [];
+  const client = connect(t, [await serve(t, batches(seen, hits))]);
+  assert.deepEqual((await client.getMany(names(2001))).map(({ value }) => value), names(2001));
+  await client.setMany(names(3).map((key) => [key, "é".repeat(200_000)]));
+  assert.deepEqual(await client.getMany([]), []);
+  await assert.rejects(client.setMany([...names(1000).map((key) => [key, 1]), ["last", NaN]]), TypeError);
+  assert.deepEqual(sizes(seen), [1000, 1000, 1, 2, 1]);
+});
+
+test("many keys are sent again in smaller batches if a request or a response is too large", async (t) => {
+  const seen = [];
+  const firstOnly = ([first, ...rest]) => results(hit(first), ...rest.map(() => problem(413, "too-large")));
+  const node = await serve(t, batches(seen, (list) => (list.length > 2 ? { status: 413 } : firstOnly(list))));
+  assert.deepEqual((await connect(t, [node]).getMany(names(4))).map(({ value }) => value), names(4));
+  assert.deepEqual(sizes(seen), [4, 2, 1, 2, 1]);
+
+  const refusing = await serve(t, batches([], (list) => results(...list.map(() => problem(413, "too-large")))));
+  await assert.rejects(connect(t, [refusing]).getMany(names(3)), { type: "too-large", outcome: undefined });
+});
+
+test("a failed write of many keys is not_applied only if every write was", async (t) => {
+  const full = problem(507, "quota-exceeded");
+  const cases = [
+    [2, [results(full, full)], "not_applied"],
+    [2, [results(full, hit({}))], "unknown"],
+    [2, [results(full, problem(410, "request-expired"))], "unknown"],
+    [1001, [batches([], hits), refusal(403, "forbidden")], "unknown"],
+  ];
+
+  for (const [count, script, outcome] of cases) {
+    await assert.rejects(connect(t, [await serve(t, ...script)]).deleteMany(names(count)), { outcome });
+  }
+});
+
+test("getOrLoadMany reads its hits in a batch, and only a key that is due on its own", async (t) => {
+  const batch = results(hit({ key: "a" }), hit({ key: "b" }, { expires_in_ms: 5 }), hit({ key: "c" }));
+  const node = await serve(t, batch, { status: 200, body: hit({ key: "new" }) });
+  const values = await connect(t, [node]).getOrLoadMany(["a", "b", "c"], assert.fail, { refreshMs: 10 });
+
+  assert.deepEqual([...values.values()], ["a", "new", "c"]);
+  assert.deepEqual(node.requests.map(({ url }) => url.split("?")[0]), ["/v1/batch", "/v1/kv/default/b"]);
+});
+
+test("getOrLoadMany fails open only for the keys that are unavailable", async (t) => {
+  const node = await serve(t, results(hit({ key: "a" }), problem(503, "no-leader", { retry_after_ms: NEVER_MS })));
+  const client = connect(t, [node]);
+  await assert.rejects(client.getOrLoadMany(["a", "b"], assert.fail), { name: "CacheUnavailable" });
+
+  const values = await client.getOrLoadMany(["a", "b"], () => ({ b: "loaded" }), { failOpen: true });
+  assert.deepEqual([[...values.values()], node.requests.length], [["a", "loaded"], 2]);
+});
+
+test("the hook reports every attempt once, and its failure does not affect the call", async (t) => {
+  const nodes = [await serve(t, lost), await serve(t, silent), await serve(t, refusal(404, "miss"))];
+  const reports = [];
+  const onAttempt = (report) => {
+    if (reports.push(report) === 1) throw new Error("thrown");
+    return Promise.reject(new Error("rejected"));
+  };
+  assert.equal(await connect(t, nodes, { onAttempt, hedgeDelayMs: 300 }).get("k"), null);
+
+  const [first, second, third] = nodes.map(({ url }) => `http://${url}`);
+  assert.ok(reports[2].durationMs >= 300);
+  assert.deepEqual(reports.map(({ durationMs, ...rest }) => rest), [
+    { endpoint: first, kind: "first", result: "failed" },
+    { endpoint: third, kind: "hedge", result: 404 },
+    { endpoint: second, kind: "retry", result: "cancelled" },
+  ]);
+});
+
+test("a token that is rotated between two attempts applies only to the next call", async (t) => {
+  let current = "old";
+  const rotate = (response) => ((current = "new"), lost(response));
+  const node = await serve(t, rotate, refusal(401, "unauthenticated"), COUNTED);
+  const token = t.mock.fn(async () => current);
+  const client = connect(t, [node], { token });
+
+  await assert.rejects(client.increment("n"), { status: 401, outcome: "unknown" });
+  await client.increment("n");
+  const sent = node.requests.map(({ headers }) => headers.authorization);
+  assert.deepEqual([sent, token.mock.callCount()], [["Bearer old", "Bearer old", "Bearer new"], 2]);
+});
+
+test("a call sends nothing if its token function fails or hangs", async (t) => {
+  const node = await serve(t, COUNTED);
+  for (const token of [assert.fail, () => Promise.reject(new Error("down")), () => "secret\n", () => undefined]) {
+    const error = await connect(t, [node], { token }).increment("n").catch((error) => error);
+    assert.deepEqual([error.name, error.outcome], ["QuorateError", "not_applied"]);
+    assert.doesNotMatch(inspect(error), /secret/);
+  }
+
+  const hanging = connect(t, [node], { token: () => new Promise(silent) });
+  await assert.rejects(hanging.get("k", { timeoutMs: 1 }), TimeoutError);
+  await assert.rejects(hanging.get("k", { signal: AbortSignal.abort() }), { name: "AbortError" });
+  assert.equal(node.requests.length, 0);
+});
+
+test("a read sends its consistency and its own timeout", async (t) => {
+  const node = await serve(t, refusal(404, "miss"), results(problem(404, "miss")));
+  const client = connect(t, [node]);
+  const options = { consistency: "local", timeoutMs: 10_000 };
+  await client.get("k", options);
+  await client.getMany(["k"], options);
+  await client.batch([{ op: "get", key: "k" }], options);
+
+  await assert.rejects(client.get("k", { consistency: "stale" }), TypeError);
+  const queries = node.requests.map(({ url }) => url.split("?")[1]);
+  assert.deepEqual(queries, Array(3).fill("timeout=8000ms&consistency=local"));
 });

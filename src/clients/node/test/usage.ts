@@ -59,6 +59,10 @@ export async function useHttp(signal: AbortSignal): Promise<unknown> {
   const [read, counted] = await client.batch([{ op: "get", key: "a" }, { op: "increment", key: "b", by: 2n }]);
   const numbers: (bigint | undefined)[] = [read.ok ? read.value?.version : 0n, counted.ok ? counted.value : 0n];
 
+  await client.setMany(new Map([["a", 1]]), { ttlMs: 1000 });
+  for (const found of await client.getMany<User>(["a"], { consistency: "local" })) found?.value.name.trim();
+  new Client({ token: async () => "token", onAttempt: ({ durationMs }) => durationMs.toFixed() });
+
   const compare = [{ key: "a", present: true }];
   const result = await client.transaction({ compare, then: [{ op: "delete", key: "a" }] });
   const existed: boolean = result.succeeded && result.results[0].ok && result.results[0].value;

@@ -5,6 +5,7 @@ import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
 import { EventStream } from "./events.js";
 import { type Body, isSuccess, type Response } from "./response.js";
+import type { AttemptReport } from "./types.js";
 
 /** An upload may take one second for each MiB before the endpoint counts as silent. */
 const UPLOAD_MS_PER_BYTE = 1000 / 2 ** 20;
@@ -24,6 +25,8 @@ export class Attempt {
   isCertificateRejected = false;
   /** The time from which silence counts. It is in the future while the server may be busy with the request. */
   silentSince: number;
+  /** Why the call has sent this attempt. */
+  kind: AttemptReport["kind"] = "first";
   readonly #sentAt = performance.now();
   readonly #sentAtWall = Date.now();
   #outgoing: ClientRequest | undefined;
@@ -37,6 +40,10 @@ export class Attempt {
   /** Closes the connection, so that a server which is waiting on purpose stops. */
   cancel(): void {
     this.#outgoing?.destroy();
+  }
+
+  report(result: AttemptReport["result"]): AttemptReport {
+    return { endpoint: this.endpoint.url, kind: this.kind, result, durationMs: performance.now() - this.#sentAt };
   }
 
   #send(connections: Connections): Promise<IncomingMessage> {

@@ -2,7 +2,7 @@
 // right to do that, and which a fill token identifies. The fill is the write that stores the value with that token.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Backend, Claim, Fill, Lookup } from "../backend.js";
+import type { Backend, Claim, Fill, Lookup, Reader } from "../backend.js";
 import { Breaker } from "../breaker.js";
 import { CacheUnavailable, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
@@ -11,12 +11,16 @@ import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waitin
 import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
 import type { Request } from "./connections.js";
 import { bodyOf, type Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
+import { inBatches } from "./many.js";
 import { type Body, isSuccess, problemError, problemType } from "./response.js";
+import type { Operation, OperationResult } from "./types.js";
 import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 
 /** A read with `?fill=` starts again when its node has been silent for this long after the read's wait. */
 const FILL_SILENCE_MAX_MS = 2000;
 const INSUFFICIENT_STORAGE = 507;
+
+type GetResult = OperationResult<{ op: "get"; key: string }>;
 
 /**
  * Sends the requests of loads and locks over HTTP. An encoded value is a JSON object with the field `value` or
@@ -41,6 +45,21 @@ export class HttpBackend implements Backend {
 
   read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup> {
     return this.#loading(this.#read(keyBytes(key), leaseMs, call, wait));
+  }
+
+  batchReader(keys: string[], leaseMs: number, call: Settings): Reader {
+    let results: Promise<Map<string, GetResult>> | undefined;
+
+    const read = async (key: string): Promise<Lookup> => {
+      const result = (await (results ??= this.#getAll(keys, call))).get(key)!;
+      if (!result.ok) throw result.error;
+
+      // A batch neither grants a lease nor shows a cached absence, so the other keys need their own reads.
+      const entry = result.value;
+      if (entry && !isDue(entry.expiresInMs, call.refreshMs)) return { found: entry, token: undefined };
+      return this.#read(keyBytes(key), leaseMs, call);
+    };
+    return (key) => this.#loading(read(key));
   }
 
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
@@ -76,6 +95,15 @@ export class HttpBackend implements Backend {
     return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
   }
 
+  async #getAll(keys: string[], { signal }: Settings): Promise<Map<string, GetResult>> {
+    const operations = keys.map((key): Operation => ({ op: "get", key }));
+    const results = new Map<string, GetResult>();
+    for await (const batch of inBatches(this.dispatcher, operations, { signal })) {
+      for (const { index, result } of batch) results.set(keys[index]!, result as GetResult);
+    }
+    return results;
+  }
+
   /**
    * Reads a key, and requests its fill lease if it is missing or due for a refresh. That request (`?fill=`) cannot be
    * hedged, that is, sent to a second node while the first is silent, because the losing copy could keep the lease. An
@@ -89,8 +117,7 @@ export class HttpBackend implements Backend {
     for (let attempt = 0; ; attempt++) {
       const first = await this.dispatcher.read(message, { ...limits, signal });
       const { found } = lookupOf(first);
-      const isDue = refreshMs > 0 && (first.response.body.expires_in_ms ?? Infinity) <= refreshMs;
-      if (found && !isDue) return { found, token: undefined };
+      if (found && !isDue(first.response.body.expires_in_ms, refreshMs)) return { found, token: undefined };
 
       // The signal does not cancel this request, because a lease in a lost response could not be released.
       const waitMs = wait ? until(wait.deadline, WAIT_SLICE_MS) : 0;
@@ -155,6 +182,10 @@ export class HttpBackend implements Backend {
     });
     return this.#breaker.observe(reported);
   }
+}
+
+function isDue(expiresInMs: number | null | undefined, refreshMs: number): boolean {
+  return refreshMs > 0 && (expiresInMs ?? Infinity) <= refreshMs;
 }
 
 function lookupOf(reply: Reply): Lookup {

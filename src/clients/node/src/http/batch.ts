@@ -1,7 +1,42 @@
-import { isTransient, type Outcome } from "../errors.js";
-import { decodeResult } from "./operations.js";
-import { isStored, isSuccess, outcomeOf, problemType, type Result } from "./response.js";
-import type { Operation, OperationResult } from "./types.js";
+import { AbortError, isTransient, type Outcome, QuorateError } from "../errors.js";
+import type { Dispatcher, Message } from "./dispatcher.js";
+import { array, decodeResult, encodeOperation, hasWrite, readQuery } from "./operations.js";
+import { isStored, isSuccess, outcomeOf, problemError, problemType, type Result } from "./response.js";
+import type { Operation, OperationResult, ReadOptions } from "./types.js";
+import { keyBytes } from "./values.js";
+
+/** Sends one batch as a call. It throws only if no response had any results, or if it is aborted. */
+export async function sendBatch(
+  dispatcher: Dispatcher,
+  operations: readonly Operation[],
+  options: ReadOptions,
+): Promise<OperationResult[]> {
+  const limits = dispatcher.limits(options, ["consistency"]);
+  const query = readQuery(options);
+  const encode = (operation: Operation) => encodeOperation(dispatcher.namespace, operation);
+  const body = { operations: array("operations", operations).map(encode) };
+  if (!operations[0]) return [];
+
+  const progress = new BatchProgress(operations);
+  const key = keyBytes(operations[0].key);
+  const message: Message = { method: "POST", path: "/v1/batch", query, body, key };
+  message.examine = (reply) => progress.add(reply);
+
+  let results;
+  try {
+    const reply = await (hasWrite(operations) ? dispatcher.write(message, limits) : dispatcher.read(message, limits));
+    results = progress.results(reply.outcome);
+    if (!results) throw problemError(reply.response, reply.outcome);
+  } catch (error) {
+    if (!(error instanceof QuorateError) || error instanceof AbortError) throw error;
+    results = progress.results(error.outcome);
+
+    // A success without usable results may have applied the writes.
+    if (error.outcome && progress.isMalformed) error.outcome = "unknown";
+    if (!results) throw error;
+  }
+  return results;
+}
 
 /** What is known about one operation. A write is settled by a result that every later attempt would repeat. */
 type State = { operation: Operation; result?: Result; isSettled: boolean; mayBeApplied: boolean };
@@ -10,7 +45,7 @@ type State = { operation: Operation; result?: Result; isSettled: boolean; mayBeA
  * Combines the results of the attempts of a batch. The whole batch is sent again, with the same idempotency key if it
  * has a write, while one of its operations has a transient failure.
  */
-export class BatchProgress {
+class BatchProgress {
   /** Whether a success had no usable results. Its attempt may have applied any of the writes. */
   isMalformed = false;
   readonly #states: State[];

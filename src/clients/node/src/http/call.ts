@@ -2,7 +2,8 @@
 // transient failure, the call retries. If its attempts are silent, it hedges: it sends another attempt without
 // cancelling them. docs/reference/http-clients.md has the rules.
 
-import { AbortError, ConnectionError, isTransient, type Outcome, QuorateError, TimeoutError } from "../errors.js";
+import { AbortError, ConnectionError, ignore, isTransient, type Outcome } from "../errors.js";
+import { QuorateError, TimeoutError } from "../errors.js";
 import { aborted, backoffMs, onAbort, SilenceTimer } from "../waiting.js";
 import { Attempt } from "./attempt.js";
 import type { HedgeBudget } from "./budget.js";
@@ -11,6 +12,8 @@ import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
 import { isStored, isSuccess, outcomeOf, problemType, retryAfterMs } from "./response.js";
 import type { Response, Result } from "./response.js";
+import { requestToken } from "./token.js";
+import type { AttemptReport, ClientOptions } from "./types.js";
 
 export const BACKOFF_FIRST_MS = 20;
 /** The limit for one call. To send a further attempt, the call abandons its second oldest. */
@@ -26,6 +29,7 @@ export interface Shared {
   clock: ClusterClock;
   /** The silence after which a call hedges. */
   hedgeDelayMs: number;
+  onAttempt: ClientOptions["onAttempt"];
 }
 
 /** The limits of a call. They also apply to the requests that prepare it, such as a probe. */
@@ -71,7 +75,13 @@ type Visits = { count: number; notBefore: number; isRejected: boolean };
 
 /** Sends the attempts of a call. Rejects with a `QuorateError` if the call ends without a response. */
 export function execute(shared: Shared, plan: Plan): Promise<Reply> {
-  return new Promise((resolve, reject) => new Call(shared, plan, resolve, reject).start());
+  const start = (ready: Plan) =>
+    new Promise<Reply>((resolve, reject) => new Call(shared, ready, resolve, reject).start());
+  const { tokenFunction } = shared.connections;
+  if (!tokenFunction || plan.request.isAnonymous) return start(plan);
+
+  // All attempts have the same token, because the cluster knows an idempotency key only for one user.
+  return requestToken(tokenFunction, plan).then((token) => start({ ...plan, request: { ...plan.request, token } }));
 }
 
 /** A state machine. Each event updates the state, and `#advance` then decides what happens next. */
@@ -175,7 +185,7 @@ class Call {
 
     for (const silent of this.#inFlight) silent.endpoint.avoid();
     this.#hedges++;
-    this.#send(endpoint);
+    this.#send(endpoint, "hedge");
   }
 
   /** Returns the endpoints that may get an attempt now, the best one first. */
@@ -207,12 +217,13 @@ class Call {
     return visits;
   }
 
-  #send(endpoint: Endpoint): void {
+  #send(endpoint: Endpoint, kind: AttemptReport["kind"] = this.#attempts === 0 ? "first" : "retry"): void {
     if (this.#hasEnded) return;
     const oldestHedge = this.#inFlight[1];
     if (oldestHedge && this.#inFlight.length >= IN_FLIGHT_MAX) this.#abandon(oldestHedge);
 
     const attempt = new Attempt(this.shared.connections, endpoint, this.plan.request, this.plan.waitMs);
+    attempt.kind = kind;
     this.#inFlight.push(attempt);
     this.#visitsTo(endpoint).count++;
     this.#attempts++;
@@ -228,7 +239,7 @@ class Call {
   }
 
   #onNetworkError(attempt: Attempt, error: Error): void {
-    this.#abandon(attempt);
+    this.#abandon(attempt, "failed");
     this.#networkError = new Error(`${attempt.endpoint.url}: ${error.message || error.name}`, { cause: error });
     this.#visitsTo(attempt.endpoint).isRejected = attempt.isCertificateRejected;
     attempt.endpoint.disconnected();
@@ -236,6 +247,7 @@ class Call {
   }
 
   #onResponse(attempt: Attempt, response: Response): void {
+    this.#report(attempt, response.status);
     const hasOvertaken = this.#inFlight[0] !== attempt;
     this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
     this.#wasSent = true;
@@ -283,11 +295,20 @@ class Call {
   }
 
   /** Stops waiting for an attempt, whose request may still take effect if it was sent. */
-  #abandon(attempt: Attempt): void {
+  #abandon(attempt: Attempt, result: "failed" | "cancelled" = "cancelled"): void {
+    this.#report(attempt, result);
     attempt.cancel();
     this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
     this.#wasSent ||= attempt.isSent;
     this.#mayBeApplied ||= attempt.isSent;
+  }
+
+  #report(attempt: Attempt, result: AttemptReport["result"]): void {
+    const { onAttempt } = this.shared;
+    if (!onAttempt || this.plan.request.isBackground) return;
+
+    // The hook runs in a microtask, so that it cannot throw into this call, or abort it in the middle of a step.
+    Promise.resolve(attempt.report(result)).then(onAttempt).catch(ignore);
   }
 
   #wakeAt(time: number, now: number): void {

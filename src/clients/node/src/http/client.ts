@@ -1,25 +1,28 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { AbortError, ProblemError, QuorateError, TimeoutError } from "../errors.js";
+import { ProblemError, QuorateError, TimeoutError } from "../errors.js";
 import { LoadingCache } from "../loading.js";
 import { type Holder, withLock } from "../lock.js";
 import { flag, integer, invalid, list, LOADER_OPTIONS, record, text } from "../options.js";
 import type { Awaitable, LockOptions, Tags } from "../options.js";
 import { until } from "../waiting.js";
 import { HttpBackend } from "./backend.js";
-import { BatchProgress } from "./batch.js";
+import { sendBatch } from "./batch.js";
 import type { Limits } from "./call.js";
 import { bodyOf, Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
-import { array, decodeResult, encodeComparison, encodeOperation } from "./operations.js";
+import { sendAll } from "./many.js";
+import { array, decodeResult, encodeComparison, encodeOperation, hasWrite, readQuery } from "./operations.js";
 import { incrementFields, setFields, touchFields, version, writeResultOf } from "./operations.js";
-import { type Body, isRefusal, outcomeOf, problemError, problemType } from "./response.js";
+import { type Body, isRefusal, outcomeOf, problemType } from "./response.js";
 import type { CallOptions, ClientLock, ClientOptions, DeleteOptions, Entry, IncrementOptions, Key } from "./types.js";
 import type { Operation, OperationResults, ScanOptions, SetOptions, SwapOptions, Transaction } from "./types.js";
-import type { TransactionResult, Value, Voters, Watch, WatchOptions, WriteResult } from "./types.js";
+import type { ReadOptions, TransactionResult, Value, ValueOptions } from "./types.js";
+import type { Voters, Watch, WatchOptions, WriteResult } from "./types.js";
 import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
 import { ResumingWatch } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key"];
-const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, "timeoutMs", "hedgeDelayMs", "discovery", ...LOADER_OPTIONS];
+const ATTEMPT_OPTIONS = ["timeoutMs", "hedgeDelayMs", "discovery", "onAttempt"];
+const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, ...ATTEMPT_OPTIONS, ...LOADER_OPTIONS];
 const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl"];
 const SET_OPTIONS = [...SWAP_OPTIONS, "ifVersion", "ifAbsent", "ifPresent"];
 
@@ -61,10 +64,11 @@ export class Client extends LoadingCache {
     this.#backend = backend;
   }
 
-  /** Reads a key linearizably. Returns null if it is missing. `T` is the type that the caller knows the value has. */
-  async get<T = Value>(key: Key, options?: CallOptions): Promise<Entry<T> | null> {
-    const message = { ...this.#dispatcher.forKey("GET", keyBytes(key)), expects: "version" };
-    const reply = await this.#dispatcher.read(message, this.#dispatcher.limits(options));
+  /** Reads a key. Returns null if it is missing. `T` is the type that the caller knows the value has. */
+  async get<T = Value>(key: Key, options: ReadOptions = {}): Promise<Entry<T> | null> {
+    const limits = this.#dispatcher.limits(options, ["consistency"]);
+    const message = { ...this.#dispatcher.forKey("GET", keyBytes(key)), query: readQuery(options), expects: "version" };
+    const reply = await this.#dispatcher.read(message, limits);
     return problemType(reply.response) === "miss" ? null : (entryOf(bodyOf(reply)) as Entry<T>);
   }
 
@@ -125,36 +129,47 @@ export class Client extends LoadingCache {
   }
 
   /**
+   * Reads any number of keys in batches, and returns an entry or null for each, in their order. The reads are not one
+   * snapshot. `timeoutMs` applies to each batch. It throws if any read fails.
+   */
+  async getMany<T = Value>(keys: readonly Key[], options: ReadOptions = {}): Promise<(Entry<T> | null)[]> {
+    const operations = array("keys", keys).map((key): Operation => ({ op: "get", key }));
+    return (await sendAll(this.#dispatcher, operations, options)) as (Entry<T> | null)[];
+  }
+
+  /**
+   * Stores any number of values in batches, from a `Map` or from other pairs of a key and a value. `timeoutMs` applies
+   * to each batch. It throws if any write fails. It is not atomic, so the error is `unknown` if some have succeeded.
+   */
+  async setMany(entries: Iterable<readonly [Key, unknown]>, options: CallOptions & ValueOptions = {}): Promise<void> {
+    const { ttlMs, tags, ...call } = record(options, ["ttlMs", "tags", "signal", "timeoutMs"]);
+    if (typeof entries?.[Symbol.iterator] !== "function") {
+      throw new TypeError("invalid entries: expected a Map or a list of pairs; use Object.entries for an object");
+    }
+
+    const operations = Array.from(entries, (entry): Operation => {
+      array("entry", entry);
+      return { op: "set", key: entry[0], value: entry[1], ttlMs, tags };
+    });
+    await sendAll(this.#dispatcher, operations, call);
+  }
+
+  /** Deletes any number of keys in batches, and returns how many of them existed. It fails as `setMany` does. */
+  async deleteMany(keys: readonly Key[], options: CallOptions = {}): Promise<number> {
+    record(options, ["signal", "timeoutMs"]);
+    const operations = array("keys", keys).map((key): Operation => ({ op: "delete", key }));
+    return (await sendAll(this.#dispatcher, operations, options)).filter((existed) => existed).length;
+  }
+
+  /**
    * Executes independent operations in one request, and returns a result or an error for each. It is not atomic. At
    * the deadline it returns the results that it has, so it throws only if no response had any, or if it is aborted.
    */
   async batch<const L extends readonly Operation[]>(
     operations: L,
-    options?: CallOptions,
+    options: ReadOptions = {},
   ): Promise<OperationResults<L>> {
-    const dispatcher = this.#dispatcher;
-    const limits = dispatcher.limits(options);
-    const body = { operations: this.#encode("operations", operations) };
-    if (!operations[0]) return [] as OperationResults<L>;
-
-    const progress = new BatchProgress(operations);
-    const key = keyBytes(operations[0].key);
-    const message: Message = { method: "POST", path: "/v1/batch", body, key, examine: (reply) => progress.add(reply) };
-
-    let results;
-    try {
-      const reply = await (hasWrite(operations) ? dispatcher.write(message, limits) : dispatcher.read(message, limits));
-      results = progress.results(reply.outcome);
-      if (!results) throw problemError(reply.response, reply.outcome);
-    } catch (error) {
-      if (!(error instanceof QuorateError) || error instanceof AbortError) throw error;
-      results = progress.results(error.outcome);
-
-      // A success without usable results may have applied the writes.
-      if (error.outcome && progress.isMalformed) error.outcome = "unknown";
-      if (!results) throw error;
-    }
-    return results as OperationResults<L>;
+    return (await sendBatch(this.#dispatcher, operations, options)) as OperationResults<L>;
   }
 
   /**
@@ -172,12 +187,13 @@ export class Client extends LoadingCache {
   async *scan<T = Value>(options: ScanOptions = {}): AsyncGenerator<Entry<T>, void, undefined> {
     let cursor: string | undefined;
     do {
-      const limits = this.#dispatcher.limits(options, ["prefix", "pageSize"]);
+      const limits = this.#dispatcher.limits(options, ["prefix", "pageSize", "consistency"]);
       const prefix = options.prefix === undefined ? undefined : prefixText(options.prefix);
       const limit = `${integer("pageSize", options.pageSize ?? 100, 1, PAGE_SIZE_MAX)}`;
 
       const path = this.#dispatcher.path("kv");
-      const message: Message = { method: "GET", path, query: { prefix, limit, cursor }, expects: "entries" };
+      const query = { prefix, limit, cursor, ...readQuery(options) };
+      const message: Message = { method: "GET", path, query, expects: "entries" };
       const page = bodyOf(await this.#dispatcher.read(message, limits));
 
       for (const row of page.entries) yield entryOf(row) as Entry<T>;
@@ -361,10 +377,6 @@ export class Client extends LoadingCache {
     const fields = { type, status: reply.response.status, outcome: outcome ?? "unknown" };
     throw new ProblemError(`the operation ${operation.id} has failed: ${detail}`, fields);
   }
-}
-
-function hasWrite(operations: readonly Operation[]): boolean {
-  return operations.some(({ op }) => op !== "get");
 }
 
 function conditionHeaders({ ifVersion, ifAbsent = false, ifPresent = false }: SetOptions): Headers {

@@ -2,6 +2,7 @@ import http from "node:http";
 import https from "node:https";
 import type { SecureContext } from "node:tls";
 import type { Endpoint } from "./endpoint.js";
+import { checkToken, type TokenFunction } from "./token.js";
 
 /** An idle connection is closed after this time, before a node or a proxy would close it under a new request. */
 const IDLE_MS = 15_000;
@@ -16,32 +17,37 @@ export interface Request {
   expects?: string | undefined;
   /** Whether to leave out the bearer token, which is the client's credential. */
   isAnonymous?: boolean;
+  /** The result of the token function for this request's call. */
+  token?: string;
   /** Whether the process may exit while the request is in flight. */
   isBackground?: boolean;
   /** For a watch: the time between its `progress` events. */
   progressMs?: number;
 }
 
-/** The pools of connections, and the only owner of the token. An idle connection does not keep the process alive. */
+/** The pools of connections, and the owner of the token. An idle connection does not keep the process alive. */
 export class Connections {
   isClosed = false;
-  readonly #token: string | undefined;
+  readonly #token: string | TokenFunction | undefined;
   readonly #secureContext: () => SecureContext;
   readonly #http = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
   readonly #https = new https.Agent({ keepAlive: true, timeout: IDLE_MS, rejectUnauthorized: true });
 
-  constructor(token: string | undefined, secureContext: () => SecureContext) {
-    if (token !== undefined && (typeof token !== "string" || !/^[!-~]+( +[!-~]+)*$/.test(token))) {
-      throw new TypeError("invalid token: expected a string of printable ASCII; remove a line break at its end");
-    }
+  constructor(token: string | TokenFunction | undefined, secureContext: () => SecureContext) {
+    if (token !== undefined && typeof token !== "function") checkToken(token);
     this.#token = token;
     this.#secureContext = secureContext;
+  }
+
+  get tokenFunction(): TokenFunction | undefined {
+    return typeof this.#token === "function" ? this.#token : undefined;
   }
 
   /** Starts a request. Unlike `fetch`, this neither normalises the path nor follows a redirect. */
   open(endpoint: Endpoint, request: Request): http.ClientRequest {
     const headers: http.OutgoingHttpHeaders = { ...request.headers };
-    if (this.#token !== undefined && !request.isAnonymous) headers["Authorization"] = `Bearer ${this.#token}`;
+    const token = request.token ?? this.#token;
+    if (typeof token === "string" && !request.isAnonymous) headers["Authorization"] = `Bearer ${token}`;
     // A node of another cluster refuses a request with this header. Only a discovered address has a `clusterId`.
     if (endpoint.clusterId !== undefined) headers["X-Quorate-Cluster-Id"] = endpoint.clusterId;
     if (request.body) {

@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { AbortError, QuorateError } from "../errors.js";
 import { stringifyJson } from "../json.js";
-import { abortSignal, flag, integer, record, text } from "../options.js";
+import { abortSignal, callable, flag, integer, record, text } from "../options.js";
 import { HedgeBudget } from "./budget.js";
 import { execute, type Limits, type Plan, type Reply, type Shared } from "./call.js";
 import { ClusterClock } from "./clock.js";
@@ -58,6 +58,7 @@ export class Dispatcher {
     const { endpoints = "127.0.0.1:7070", namespace = "default", timeoutMs = 5000, hedgeDelayMs = 300 } = options;
     this.namespace = text("namespace", namespace);
     this.#timeoutMs = integer("timeoutMs", timeoutMs, 1);
+    if (options.onAttempt !== undefined) callable("onAttempt", options.onAttempt);
 
     const urls = typeof endpoints === "string" ? [endpoints] : endpoints;
     if (!Array.isArray(urls) || urls.length === 0 || urls.some((url) => typeof url !== "string")) {
@@ -75,6 +76,7 @@ export class Dispatcher {
       budget: new HedgeBudget(integer("hedgeDelayMs", hedgeDelayMs, 1)),
       clock: new ClusterClock(),
       hedgeDelayMs,
+      onAttempt: options.onAttempt,
     };
     if (flag("discovery", options.discovery ?? false)) {
       this.#discovery = new Discovery(this.#shared, this.#given, timeoutMs);

@@ -3,7 +3,8 @@
 import type { Outcome } from "../errors.js";
 import { flag, integer, invalid, list, record, ttl } from "../options.js";
 import { type Body, isRefusal, isSuccess, problemError, type Result } from "./response.js";
-import type { Comparison, IncrementOptions, Operation, OperationResult, ValueOptions, WriteResult } from "./types.js";
+import type { Comparison, IncrementOptions, Operation, OperationResult, ReadOptions } from "./types.js";
+import type { ValueOptions, WriteResult } from "./types.js";
 import { entryOf, keyFields, valueFields } from "./values.js";
 
 /** The fields that each operation may have besides `op` and `key`. */
@@ -14,6 +15,17 @@ const FIELDS: Record<Operation["op"], string[]> = {
   increment: ["by", "ttlMs"],
   touch: ["ttlMs"],
 };
+
+const CONSISTENCIES = ["linearizable", "lease", "local"];
+
+export function readQuery({ consistency }: ReadOptions): Record<string, string | undefined> {
+  if (consistency === undefined || CONSISTENCIES.includes(consistency)) return { consistency };
+  throw invalid("consistency", consistency, CONSISTENCIES.join(" or "));
+}
+
+export function hasWrite(operations: readonly Operation[]): boolean {
+  return operations.some(({ op }) => op !== "get");
+}
 
 export function version(name: string, value: bigint): bigint {
   if (typeof value === "bigint" && BigInt.asUintN(64, value) === value) return value;

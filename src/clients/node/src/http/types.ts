@@ -1,7 +1,7 @@
 // The arguments and results of the HTTP client. All durations are in milliseconds.
 
 import type { ProblemError } from "../errors.js";
-import type { LoaderOptions, Tags } from "../options.js";
+import type { Awaitable, LoaderOptions, Tags } from "../options.js";
 
 /** Any sequence of bytes. A string stands for its UTF-8. */
 export type Key = string | Uint8Array;
@@ -21,8 +21,11 @@ export interface ClientOptions extends LoaderOptions {
   endpoints?: string | readonly string[] | undefined;
   /** The namespace of all keys. Default: `default`. */
   namespace?: string | undefined;
-  /** Sent as `Authorization: Bearer TOKEN`. */
-  token?: string | undefined;
+  /**
+   * Sent as `Authorization: Bearer TOKEN`. A function lets you rotate the token. It runs once for each call, within the
+   * call's timeout, so it should cache its result. If it fails, the call fails as `not_applied`.
+   */
+  token?: string | (() => Awaitable<string>) | undefined;
   /** The only CAs to trust, as the text of a PEM file. Default: those of the system and of Node.js. */
   ca?: string | Uint8Array | undefined;
   /** A client certificate with its chain, as the text of a PEM file. It needs `key`. */
@@ -35,6 +38,19 @@ export interface ClientOptions extends LoaderOptions {
   hedgeDelayMs?: number | undefined;
   /** Whether to learn the cluster's other nodes, and to send each call to a replica of its key. Default: false. */
   discovery?: boolean | undefined;
+  /** Called when an attempt has ended. The client does not wait for its result, and ignores its errors. */
+  onAttempt?: ((attempt: AttemptReport) => unknown) | undefined;
+}
+
+/** One HTTP request of a call, or of the probe that prepares a call. */
+export interface AttemptReport {
+  /** The URL of the endpoint. */
+  endpoint: string;
+  /** A retry follows a failure, and a hedge is sent while the earlier attempts are silent. */
+  kind: "first" | "retry" | "hedge";
+  /** The HTTP status, `failed` if no valid response could be received, or `cancelled` if the call stopped waiting. */
+  result: number | "failed" | "cancelled";
+  durationMs: number;
 }
 
 /** The options of every call. */
@@ -43,6 +59,15 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
   /** The time for this call, in place of the client's `timeoutMs`. */
   timeoutMs?: number | undefined;
+}
+
+/** The options of a read. */
+export interface ReadOptions extends CallOptions {
+  /**
+   * `linearizable` sees all acknowledged writes, and so does `lease` if clock drift is limited. `local` may be stale,
+   * but works without a quorum. Default: `linearizable`.
+   */
+  consistency?: "linearizable" | "lease" | "local" | undefined;
 }
 
 /** A key with its value. */
@@ -150,7 +175,7 @@ export type TransactionResult<
 > = { succeeded: true; results: OperationResults<Then> } | { succeeded: false; results: OperationResults<Else> };
 
 /** The options of `scan`. `timeoutMs` applies to each page. */
-export interface ScanOptions extends CallOptions {
+export interface ScanOptions extends ReadOptions {
   /** Returns only the keys with this prefix, which must be UTF-8. */
   prefix?: Key | undefined;
   /** The number of keys in one request, at most 1,000. Default: 100. */
