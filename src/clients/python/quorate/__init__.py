@@ -32,7 +32,9 @@ from ._options import Options, Serializer
 from ._sync_cache import Cache, Lock
 from ._sync_client import Client, Watch
 from ._types import (
+    Attempt,
     Compare,
+    Consistency,
     Delete,
     Entry,
     Event,
@@ -48,6 +50,7 @@ from ._types import (
 )
 
 __all__ = [
+    "Attempt",
     "Cache",
     "CacheUnavailable",
     "CertificateRejected",
@@ -55,6 +58,7 @@ __all__ = [
     "ClientOptions",
     "Closed",
     "Compare",
+    "Consistency",
     "DecodeError",
     "Delete",
     "Entry",

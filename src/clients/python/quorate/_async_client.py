@@ -1,25 +1,28 @@
 """The HTTP client for asyncio."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Self, Unpack, cast
 
 from ._async_cache import BaseCache, Lock
-from ._http import api
+from ._http import api, many
 from ._http.backend import HttpBackend, load_options
 from ._http.encoding import Put
 from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
 from ._http.transport import Transport
+from ._http.values import Values
 from ._http.watch import Feed
-from ._options import Duration, Key, Tags
+from ._options import Duration, K, Key, Tags, distinct_keys, distinct_tags
 from ._runtime import Runtime
 from ._types import (
     Compare,
+    Consistency,
     Delete,
     Entry,
     Event,
     Increment,
     Operation,
     Result,
+    Set,
     Touch,
     TransactionResult,
     Voters,
@@ -34,7 +37,8 @@ class Watch:
     for an event loses none.
     """
 
-    def __init__(self, transport: Transport, prefix: Key, after: str | None) -> None:
+    def __init__(self, transport: Transport, prefix: Key, after: str | None, values: Values) -> None:
+        self._values = values
         self._feed = Feed(transport, prefix, after)
         self._was_opened = False
 
@@ -56,7 +60,7 @@ class Watch:
             raise RuntimeError("this watch is not open: use `async with client.watch(...) as changes`")
         if (event := await self._feed.next()) is None:
             raise StopAsyncIteration
-        return event
+        return self._values.decode_event(event)
 
     async def aclose(self) -> None:
         """Ends the iteration, also in another task that is waiting for an event."""
@@ -70,9 +74,10 @@ class Client(BaseCache):
     """
 
     def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
+        self._values = Values(options.get("serializer"))
         self._transport = transport = Transport(HttpOptions(endpoints, options))
         backend = HttpBackend(Runtime(), transport.options.timeout, lambda work: work(transport))
-        super().__init__(backend, load_options(options))
+        super().__init__(backend, load_options(options, self._values))
 
     def __repr__(self) -> str:
         return f"quorate.asyncio.Client({self._transport.options.describe()})"
@@ -87,9 +92,12 @@ class Client(BaseCache):
         """Closes the connections. Calls in flight and later calls raise Closed."""
         await self._transport.close()
 
-    async def get(self, key: Key) -> Entry | None:
-        """Returns the entry of a key, or None if it is missing. It sees every write that was acknowledged before."""
-        return await api.get(self._transport, key)
+    async def get(
+        self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None
+    ) -> Entry | None:
+        """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""
+        entry = await api.get(self._transport, key, timeout, consistency)
+        return entry and self._values.decode_entry(entry)
 
     async def set(
         self,
@@ -103,6 +111,7 @@ class Client(BaseCache):
         if_absent: bool = False,
         if_present: bool = False,
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Stores a str, bytes or any other JSON value, and replaces the tags of the key.
 
@@ -111,7 +120,7 @@ class Client(BaseCache):
         """
         operation = Put(
             key,
-            value,
+            self._values.encode(value),
             ttl=ttl,
             keep_ttl=keep_ttl,
             tags=tags,
@@ -119,11 +128,15 @@ class Client(BaseCache):
             if_absent=if_absent,
             if_present=if_present,
         )
-        return cast(Written, await api.write(self._transport, operation, api.Fence.of(lock)))
+        return cast(Written, await api.write(self._transport, operation, api.Fence.of(lock), timeout))
 
-    async def delete(self, key: Key, *, if_version: int | None = None, lock: Lock | None = None) -> bool:
+    async def delete(
+        self, key: Key, *, if_version: int | None = None, lock: Lock | None = None, timeout: Duration | None = None
+    ) -> bool:
         """Deletes a key, and returns whether it existed. Raises VersionMismatch if `if_version` is not its version."""
-        return cast(bool, await api.write(self._transport, Delete(key, if_version=if_version), api.Fence.of(lock)))
+        return cast(
+            bool, await api.write(self._transport, Delete(key, if_version=if_version), api.Fence.of(lock), timeout)
+        )
 
     async def compare_and_swap(
         self,
@@ -135,29 +148,78 @@ class Client(BaseCache):
         keep_ttl: bool = False,
         tags: Tags = (),
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> Written | None:
         """Like `set` with `if_version`, but returns None if the key has another version or is missing."""
-        operation = Put(key, value, ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
-        return await api.compare_and_swap(self._transport, operation, api.Fence.of(lock))
+        operation = Put(key, self._values.encode(value), ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
+        return await api.compare_and_swap(self._transport, operation, api.Fence.of(lock), timeout)
 
-    async def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None, lock: Lock | None = None) -> int:
+    async def increment(
+        self,
+        key: Key,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        lock: Lock | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
         """Adds to a signed 64-bit counter, and returns its new value. Raises NotANumber if the value is no integer.
 
         A missing key starts at 0 and gets `ttl`. An existing key keeps its TTL.
         """
-        return cast(int, await api.write(self._transport, Increment(key, by, ttl=ttl), api.Fence.of(lock)))
+        return cast(int, await api.write(self._transport, Increment(key, by, ttl=ttl), api.Fence.of(lock), timeout))
 
-    async def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None) -> bool:
+    async def touch(
+        self, key: Key, ttl: Duration, *, lock: Lock | None = None, timeout: Duration | None = None
+    ) -> bool:
         """Gives a key a new TTL, or none with `math.inf`. Returns whether the key existed."""
-        return await api.touch(self._transport, Touch(key, ttl), api.Fence.of(lock))
+        return await api.touch(self._transport, Touch(key, ttl), api.Fence.of(lock), timeout)
 
-    async def batch(self, operations: Iterable[Operation]) -> list[Result]:
+    async def get_many(
+        self, keys: Iterable[Key], *, timeout: Duration | None = None, consistency: Consistency | None = None
+    ) -> dict[Key, Entry]:
+        """Returns the entries of the keys that exist, or raises if any read fails. They are no snapshot of one moment.
+
+        It sends as many batches as the server's limits require, and `timeout` applies to each.
+        """
+        entries = await many.read(self._transport, distinct_keys(keys), timeout, consistency)
+        return {key: self._values.decode_entry(entry) for key, entry in entries.items()}
+
+    async def set_many(
+        self,
+        values: Mapping[K, object],
+        *,
+        ttl: Duration | None = None,
+        tags: Tags = (),
+        timeout: Duration | None = None,
+    ) -> None:
+        """Stores the values in batches, and stops after a batch in which a write has failed.
+
+        The writes are not atomic, so the outcome of the error is `not_applied` only if no key was written.
+        """
+        tags = distinct_tags(tags)
+        operations = [Set(key, self._values.encode(value), ttl=ttl, tags=tags) for key, value in values.items()]
+        await many.write(self._transport, operations, timeout)
+
+    async def delete_many(self, keys: Iterable[Key], *, timeout: Duration | None = None) -> int:
+        """Deletes the keys in batches, and returns how many existed. It fails as `set_many` does."""
+        results = await many.write(self._transport, [Delete(key) for key in distinct_keys(keys)], timeout)
+        return results.count(True)
+
+    async def batch(
+        self,
+        operations: Iterable[Operation],
+        *,
+        timeout: Duration | None = None,
+        consistency: Consistency | None = None,
+    ) -> list[Result]:
         """Executes independent operations in one request, and returns their results in order.
 
         The result of a failed operation is its exception, which has its own `outcome` and is not raised. The call
         itself raises only if it has no results at all.
         """
-        return await api.batch(self._transport, list(operations))
+        results = await api.batch(self._transport, self._values.encode_operations(operations), timeout, consistency)
+        return self._values.decode_results(results)
 
     async def transaction(
         self,
@@ -166,23 +228,33 @@ class Client(BaseCache):
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> TransactionResult:
         """Atomically executes `then` if every comparison is true, and else `otherwise`. The keys may be in any groups.
 
         An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
         """
-        return await api.transaction(self._transport, list(compare), list(then), list(otherwise), api.Fence.of(lock))
+        then, otherwise = self._values.encode_operations(then), self._values.encode_operations(otherwise)
+        result = await api.transaction(self._transport, list(compare), then, otherwise, api.Fence.of(lock), timeout)
+        return TransactionResult(result.succeeded, self._values.decode_results(result.results))
 
-    async def scan(self, prefix: Key = "", *, page_size: int = 100) -> AsyncIterator[Entry]:
+    async def scan(
+        self,
+        prefix: Key = "",
+        *,
+        page_size: int = 100,
+        timeout: Duration | None = None,
+        consistency: Consistency | None = None,
+    ) -> AsyncIterator[Entry]:
         """Yields the entries whose keys begin with a prefix, in no particular order.
 
         It reads `page_size` keys at a time, at most 1,000. The pages are no snapshot of one moment.
         """
         cursor = None
         while True:
-            entries, cursor = await api.scan_page(self._transport, prefix, page_size, cursor)
+            entries, cursor = await api.scan_page(self._transport, prefix, page_size, cursor, timeout, consistency)
             for entry in entries:
-                yield entry
+                yield self._values.decode_entry(entry)
             if cursor is None:
                 return
 
@@ -191,15 +263,15 @@ class Client(BaseCache):
 
         It reports every change from the start of the block, or else those after the event whose cursor is `after`.
         """
-        return Watch(self._transport, prefix, after)
+        return Watch(self._transport, prefix, after, self._values)
 
-    async def invalidate_prefix(self, prefix: Key) -> None:
+    async def invalidate_prefix(self, prefix: Key, *, timeout: Duration | None = None) -> None:
         """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
 
         Like `invalidate`, it is not sent to a second node while the first is silent. If it fails with the outcome
         `unknown`, call it again.
         """
-        await api.invalidate_prefix(self._transport, prefix)
+        await api.invalidate_prefix(self._transport, prefix, timeout)
 
     async def voters(self, group: int) -> Voters:
         """Returns the leader and the members of a Raft group."""

@@ -13,7 +13,7 @@ K = TypeVar("K", str, bytes)
 
 
 class Serializer(Protocol):
-    """Converts the values of a `Cache`. The modules `json` and `pickle` are serializers."""
+    """Converts the values of a `Cache` or a `Client`. The modules `json` and `pickle` are serializers."""
 
     def dumps(self, value: Any, /) -> bytes | str: ...
     def loads(self, data: bytes, /) -> Any: ...

@@ -1,28 +1,31 @@
 """The HTTP client for threads."""
 
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Self, Unpack, cast
 
 from ._errors import Closed
-from ._http import api
+from ._http import api, many
 from ._http.backend import HttpBackend, Work, load_options
 from ._http.bridge import Bridge
 from ._http.encoding import Put
 from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
 from ._http.transport import Transport
+from ._http.values import Values
 from ._http.watch import Feed
-from ._options import Duration, Key, Tags
+from ._options import Duration, K, Key, Tags, distinct_keys, distinct_tags
 from ._runtime import ThreadRuntime
 from ._sync_cache import BaseCache, Lock
 from ._types import (
     Compare,
+    Consistency,
     Delete,
     Entry,
     Event,
     Increment,
     Operation,
     Result,
+    Set,
     Touch,
     TransactionResult,
     Voters,
@@ -36,7 +39,8 @@ class Watch:
     It waits for as long as the cluster is unavailable, and raises a refusal that is not transient.
     """
 
-    def __init__(self, bridge: Bridge, prefix: Key, after: str | None) -> None:
+    def __init__(self, bridge: Bridge, prefix: Key, after: str | None, values: Values) -> None:
+        self._values = values
         self._bridge = bridge
         self._prefix = prefix
         self._after = after
@@ -55,7 +59,7 @@ class Watch:
     def __next__(self) -> Event:
         if (event := self._bridge.run(self._next)) is None:
             raise StopIteration
-        return event
+        return self._values.decode_event(event)
 
     def close(self) -> None:
         """Ends the iteration, also in another thread that is waiting for an event."""
@@ -88,18 +92,22 @@ class Client(BaseCache):
     A call is retried until its timeout, and a write is executed at most once. A failed call raises Refused or
     CacheUnavailable, and the `outcome` of a write's error shows whether it may have been applied. The outcome of an
     interrupted write is unknown. A write with `lock` is fenced: it raises StaleFence if that lock has been lost.
+    The `timeout` of a call replaces that of the client, and applies to each request of a scan or of many keys.
 
     The client runs its requests on one background thread. It can be used after `fork`, with new connections.
     """
 
     def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
+        self._values = Values(options.get("serializer"))
         self._options = HttpOptions(endpoints, options)
         self._bridge = bridge = Bridge(self._options)
 
         async def execute(work: Work[Any]) -> Any:
             return bridge.run(work)
 
-        super().__init__(HttpBackend(ThreadRuntime(), self._options.timeout, execute), load_options(options))
+        super().__init__(
+            HttpBackend(ThreadRuntime(), self._options.timeout, execute), load_options(options, self._values)
+        )
 
     def __repr__(self) -> str:
         return f"quorate.Client({self._options.describe()})"
@@ -114,9 +122,10 @@ class Client(BaseCache):
         """Closes the connections and ends the background thread. Calls in flight and later calls raise Closed."""
         self._bridge.close()
 
-    def get(self, key: Key) -> Entry | None:
-        """Returns the entry of a key, or None if it is missing. It sees every write that was acknowledged before."""
-        return self._bridge.run(api.get, key)
+    def get(self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None) -> Entry | None:
+        """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""
+        entry = self._bridge.run(api.get, key, timeout, consistency)
+        return entry and self._values.decode_entry(entry)
 
     def set(
         self,
@@ -130,6 +139,7 @@ class Client(BaseCache):
         if_absent: bool = False,
         if_present: bool = False,
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Stores a str, bytes or any other JSON value, and replaces the tags of the key.
 
@@ -138,7 +148,7 @@ class Client(BaseCache):
         """
         operation = Put(
             key,
-            value,
+            self._values.encode(value),
             ttl=ttl,
             keep_ttl=keep_ttl,
             tags=tags,
@@ -146,11 +156,13 @@ class Client(BaseCache):
             if_absent=if_absent,
             if_present=if_present,
         )
-        return cast(Written, self._bridge.run(api.write, operation, api.Fence.of(lock)))
+        return cast(Written, self._bridge.run(api.write, operation, api.Fence.of(lock), timeout))
 
-    def delete(self, key: Key, *, if_version: int | None = None, lock: Lock | None = None) -> bool:
+    def delete(
+        self, key: Key, *, if_version: int | None = None, lock: Lock | None = None, timeout: Duration | None = None
+    ) -> bool:
         """Deletes a key, and returns whether it existed. Raises VersionMismatch if `if_version` is not its version."""
-        return cast(bool, self._bridge.run(api.write, Delete(key, if_version=if_version), api.Fence.of(lock)))
+        return cast(bool, self._bridge.run(api.write, Delete(key, if_version=if_version), api.Fence.of(lock), timeout))
 
     def compare_and_swap(
         self,
@@ -162,29 +174,76 @@ class Client(BaseCache):
         keep_ttl: bool = False,
         tags: Tags = (),
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> Written | None:
         """Like `set` with `if_version`, but returns None if the key has another version or is missing."""
-        operation = Put(key, value, ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
-        return self._bridge.run(api.compare_and_swap, operation, api.Fence.of(lock))
+        operation = Put(key, self._values.encode(value), ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
+        return self._bridge.run(api.compare_and_swap, operation, api.Fence.of(lock), timeout)
 
-    def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None, lock: Lock | None = None) -> int:
+    def increment(
+        self,
+        key: Key,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        lock: Lock | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
         """Adds to a signed 64-bit counter, and returns its new value. Raises NotANumber if the value is no integer.
 
         A missing key starts at 0 and gets `ttl`. An existing key keeps its TTL.
         """
-        return cast(int, self._bridge.run(api.write, Increment(key, by, ttl=ttl), api.Fence.of(lock)))
+        return cast(int, self._bridge.run(api.write, Increment(key, by, ttl=ttl), api.Fence.of(lock), timeout))
 
-    def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None) -> bool:
+    def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None, timeout: Duration | None = None) -> bool:
         """Gives a key a new TTL, or none with `math.inf`. Returns whether the key existed."""
-        return self._bridge.run(api.touch, Touch(key, ttl), api.Fence.of(lock))
+        return self._bridge.run(api.touch, Touch(key, ttl), api.Fence.of(lock), timeout)
 
-    def batch(self, operations: Iterable[Operation]) -> list[Result]:
+    def get_many(
+        self, keys: Iterable[Key], *, timeout: Duration | None = None, consistency: Consistency | None = None
+    ) -> dict[Key, Entry]:
+        """Returns the entries of the keys that exist, or raises if any read fails. They are no snapshot of one moment.
+
+        It sends as many batches as the server's limits require, and `timeout` applies to each.
+        """
+        entries = self._bridge.run(many.read, distinct_keys(keys), timeout, consistency)
+        return {key: self._values.decode_entry(entry) for key, entry in entries.items()}
+
+    def set_many(
+        self,
+        values: Mapping[K, object],
+        *,
+        ttl: Duration | None = None,
+        tags: Tags = (),
+        timeout: Duration | None = None,
+    ) -> None:
+        """Stores the values in batches, and stops after a batch in which a write has failed.
+
+        The writes are not atomic, so the outcome of the error is `not_applied` only if no key was written.
+        """
+        tags = distinct_tags(tags)
+        operations = [Set(key, self._values.encode(value), ttl=ttl, tags=tags) for key, value in values.items()]
+        self._bridge.run(many.write, operations, timeout)
+
+    def delete_many(self, keys: Iterable[Key], *, timeout: Duration | None = None) -> int:
+        """Deletes the keys in batches, and returns how many existed. It fails as `set_many` does."""
+        results = self._bridge.run(many.write, [Delete(key) for key in distinct_keys(keys)], timeout)
+        return results.count(True)
+
+    def batch(
+        self,
+        operations: Iterable[Operation],
+        *,
+        timeout: Duration | None = None,
+        consistency: Consistency | None = None,
+    ) -> list[Result]:
         """Executes independent operations in one request, and returns their results in order.
 
         The result of a failed operation is its exception, which has its own `outcome` and is not raised. The call
         itself raises only if it has no results at all.
         """
-        return self._bridge.run(api.batch, list(operations))
+        results = self._bridge.run(api.batch, self._values.encode_operations(operations), timeout, consistency)
+        return self._values.decode_results(results)
 
     def transaction(
         self,
@@ -193,22 +252,32 @@ class Client(BaseCache):
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
         lock: Lock | None = None,
+        timeout: Duration | None = None,
     ) -> TransactionResult:
         """Atomically executes `then` if every comparison is true, and else `otherwise`. The keys may be in any groups.
 
         An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
         """
-        return self._bridge.run(api.transaction, list(compare), list(then), list(otherwise), api.Fence.of(lock))
+        then, otherwise = self._values.encode_operations(then), self._values.encode_operations(otherwise)
+        result = self._bridge.run(api.transaction, list(compare), then, otherwise, api.Fence.of(lock), timeout)
+        return TransactionResult(result.succeeded, self._values.decode_results(result.results))
 
-    def scan(self, prefix: Key = "", *, page_size: int = 100) -> Iterator[Entry]:
+    def scan(
+        self,
+        prefix: Key = "",
+        *,
+        page_size: int = 100,
+        timeout: Duration | None = None,
+        consistency: Consistency | None = None,
+    ) -> Iterator[Entry]:
         """Yields the entries whose keys begin with a prefix, in no particular order.
 
         It reads `page_size` keys at a time, at most 1,000. The pages are no snapshot of one moment.
         """
         cursor = None
         while True:
-            entries, cursor = self._bridge.run(api.scan_page, prefix, page_size, cursor)
-            yield from entries
+            entries, cursor = self._bridge.run(api.scan_page, prefix, page_size, cursor, timeout, consistency)
+            yield from map(self._values.decode_entry, entries)
             if cursor is None:
                 return
 
@@ -217,15 +286,15 @@ class Client(BaseCache):
 
         It reports every change from the start of the block, or else those after the event whose cursor is `after`.
         """
-        return Watch(self._bridge, prefix, after)
+        return Watch(self._bridge, prefix, after, self._values)
 
-    def invalidate_prefix(self, prefix: Key) -> None:
+    def invalidate_prefix(self, prefix: Key, *, timeout: Duration | None = None) -> None:
         """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
 
         Like `invalidate`, it is not sent to a second node while the first is silent. If it fails with the outcome
         `unknown`, call it again.
         """
-        self._bridge.run(api.invalidate_prefix, prefix)
+        self._bridge.run(api.invalidate_prefix, prefix, timeout)
 
     def voters(self, group: int) -> Voters:
         """Returns the leader and the members of a Raft group."""

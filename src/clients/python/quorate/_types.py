@@ -3,8 +3,11 @@
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Literal, TypeAlias
 
-from ._errors import Refused
+from ._errors import DecodeError, Refused
 from ._options import Duration, Key, Tags
+
+Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
+"""The guarantee of a read. `lease` relies on limited clock drift, and `local` may return a stale value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +82,7 @@ class Touch:
 
 
 Operation: TypeAlias = Get | Set | Delete | Increment | Touch
-Result: TypeAlias = Entry | Written | bool | int | None | Refused
+Result: TypeAlias = Entry | Written | bool | int | None | Refused | DecodeError
 """The result of an operation, or the exception with which it has failed."""
 
 
@@ -131,3 +134,14 @@ class Voters:
     leader: int | None
     voters: list[int]
     learners: list[int]
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """One HTTP request that has ended, as `on_attempt` receives it."""
+
+    endpoint: str
+    duration: float
+    result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"]
+    """The HTTP status, or the reason why there is none. A `lost` request may have reached its node."""
+    kind: Literal["first", "retry", "hedge"]

@@ -49,7 +49,9 @@ async def asynchronous(client: redis.asyncio.Redis | redis.asyncio.RedisCluster)
 
 def over_http(client: quorate.Client) -> None:
     quorate.Client(["node1", "node2"], token="secret", timeout=timedelta(seconds=2), discovery=True, ttl=60)
-    quorate.Client("node1", serializer=pickle)  # type: ignore[call-arg]
+    quorate.Client("node1", serializer=pickle, token=lambda: "secret", on_attempt=lambda attempt: attempt.duration)
+    assert_type(client.get_many(["a"], timeout=1, consistency="local"), dict[str | bytes, quorate.Entry])
+    client.set_many({"a": 1}, ttl=60)
     assert_type(client.get(b"key"), quorate.Entry | None)
     assert_type(client.compare_and_swap("key", 1, "value"), quorate.Written | None)
     assert_type(client.batch([quorate.Get("a"), quorate.Increment("b", ttl=5)]), list[quorate.Result])

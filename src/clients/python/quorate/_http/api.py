@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from time import monotonic
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, get_args
 from urllib.parse import quote
 
 from .._errors import Error, Refused, Timeout
@@ -12,6 +12,7 @@ from .._lock import BaseLock
 from .._options import Duration, Key, milliseconds
 from .._types import (
     Compare,
+    Consistency,
     Delete,
     Entry,
     Get,
@@ -52,38 +53,66 @@ def target(path: str, node_timeout: float, query: str = "") -> str:
     return f"{path}?timeout={encoding.duration(node_timeout)}{query}"
 
 
-def hedged_target(transport: Transport, path: str, query: str = "") -> str:
+def hedged_target(transport: Transport, path: str, query: str = "", timeout: Duration | None = None) -> str:
     """Returns the path and query of a hedged request, which is sent again if its node is silent.
 
     The node's timeout is shorter than the call's, so that a node which cannot serve the call reports why.
     """
-    return target(path, transport.options.timeout * 0.8, query)
+    return target(path, transport.options.call_timeout(timeout) * 0.8, query)
 
 
-def key_request(transport: Transport, method: str, key: Key, parse: Callable[[Response], T]) -> Request[T]:
+def _consistency_query(consistency: Consistency | None) -> str:
+    if consistency is None:
+        return ""
+    if consistency not in get_args(Consistency):
+        raise ValueError(f"invalid consistency {consistency!r}: expected one of {', '.join(get_args(Consistency))}")
+    return f"&consistency={consistency}"
+
+
+def key_request(
+    transport: Transport, method: str, key: Key, parse: Callable[[Response], T], timeout: Duration | None = None
+) -> Request[T]:
     data = encoding.key_bytes(key)
     segment, headers = encoding.key_location(data)
     path = f"/v1/kv/{transport.options.namespace_segment}/{segment}"
     is_read = method == "GET"
     kind = Kind.READ if is_read else Kind.WRITE
-    return Request(kind, method, hedged_target(transport, path), parse, headers, key=data, accepts_miss=is_read)
+    return Request(
+        kind,
+        method,
+        hedged_target(transport, path, timeout=timeout),
+        parse,
+        headers,
+        key=data,
+        accepts_miss=is_read,
+        timeout=timeout,
+    )
 
 
-async def get(transport: Transport, key: Key) -> Entry | None:
+async def get(
+    transport: Transport, key: Key, timeout: Duration | None = None, consistency: Consistency | None = None
+) -> Entry | None:
     def parse(response: Response) -> Entry | None:
         return None if response.status == 404 else encoding.read_entry(response.json())
 
-    return (await transport.send(key_request(transport, "GET", key, parse))).value
+    request = key_request(transport, "GET", key, parse, timeout)
+    request.target += _consistency_query(consistency)
+    return (await transport.send(request)).value
 
 
-async def write(transport: Transport, operation: Put | Delete | Increment | Touch, fence: Fence | None) -> Any:
+async def write(
+    transport: Transport,
+    operation: Put | Delete | Increment | Touch,
+    fence: Fence | None,
+    timeout: Duration | None = None,
+) -> Any:
     # A fenced write without a TTL keeps that of the key.
     if fence is not None and isinstance(operation, Put) and operation.ttl is None:
         operation = replace(operation, keep_ttl=True)
 
     method = {Put: "PUT", Delete: "DELETE"}.get(type(operation), "PATCH")
     request = key_request(
-        transport, method, operation.key, lambda response: encoding.read_success(operation, response.json())
+        transport, method, operation.key, lambda response: encoding.read_success(operation, response.json()), timeout
     )
     if not isinstance(operation, Delete):
         request.body = encoding.to_json(encoding.body_fields(operation))
@@ -102,10 +131,12 @@ async def write(transport: Transport, operation: Put | Delete | Increment | Touc
     return (await transport.send_idempotent(request)).value
 
 
-async def compare_and_swap(transport: Transport, operation: Put, fence: Fence | None) -> Written | None:
+async def compare_and_swap(
+    transport: Transport, operation: Put, fence: Fence | None, timeout: Duration | None = None
+) -> Written | None:
     encoding.integer("version", operation.if_version)  # None would make the write unconditional.
     try:
-        written: Written = await write(transport, operation, fence)
+        written: Written = await write(transport, operation, fence, timeout)
     except Refused as refusal:
         if refusal.type in ("version-mismatch", "miss") and refusal.outcome == "not_applied":
             return None
@@ -113,22 +144,28 @@ async def compare_and_swap(transport: Transport, operation: Put, fence: Fence | 
     return written
 
 
-async def touch(transport: Transport, operation: Touch, fence: Fence | None) -> bool:
+async def touch(transport: Transport, operation: Touch, fence: Fence | None, timeout: Duration | None = None) -> bool:
     try:
-        return bool(await write(transport, operation, fence))
+        return bool(await write(transport, operation, fence, timeout))
     except Refused as refusal:
         if refusal.type == "miss" and refusal.outcome == "not_applied":
             return False
         raise
 
 
-async def batch(transport: Transport, operations: list[Operation]) -> list[Result]:
+async def batch(
+    transport: Transport,
+    operations: list[Operation],
+    timeout: Duration | None = None,
+    consistency: Consistency | None = None,
+) -> list[Result]:
     if not operations:
         return []
 
     results = BatchResults(operations, on_expired=transport.clock.reset)
     fields = [encoding.operation_fields(operation, transport.options.namespace) for operation in operations]
-    request = Request(_kind_of(operations), "POST", hedged_target(transport, "/v1/batch"), results.add)
+    path = hedged_target(transport, "/v1/batch", _consistency_query(consistency), timeout)
+    request = Request(_kind_of(operations), "POST", path, results.add, timeout=timeout)
     request.body = encoding.to_json({"operations": fields})
     request.key = encoding.key_bytes(operations[0].key)
 
@@ -143,7 +180,12 @@ async def batch(transport: Transport, operations: list[Operation]) -> list[Resul
 
 
 async def transaction(
-    transport: Transport, compare: list[Compare], then: list[Operation], otherwise: list[Operation], fence: Fence | None
+    transport: Transport,
+    compare: list[Compare],
+    then: list[Operation],
+    otherwise: list[Operation],
+    fence: Fence | None,
+    timeout: Duration | None = None,
 ) -> TransactionResult:
     def parse(response: Response) -> TransactionResult:
         document = response.json()
@@ -160,7 +202,8 @@ async def transaction(
         "then": [encoding.operation_fields(operation, namespace) for operation in then],
         "else": [encoding.operation_fields(operation, namespace) for operation in otherwise],
     }
-    request = Request(_kind_of(then + otherwise), "POST", hedged_target(transport, "/v1/txn"), parse)
+    path = hedged_target(transport, "/v1/txn", timeout=timeout)
+    request = Request(_kind_of(then + otherwise), "POST", path, parse, timeout=timeout)
     request.body = encoding.to_json(body)
     if parts := compare or then or otherwise:
         request.key = encoding.key_bytes(parts[0].key)
@@ -176,7 +219,12 @@ def _kind_of(operations: Iterable[Operation]) -> Kind:
 
 
 async def scan_page(
-    transport: Transport, prefix: Key, page_size: int, cursor: str | None
+    transport: Transport,
+    prefix: Key,
+    page_size: int,
+    cursor: str | None,
+    timeout: Duration | None = None,
+    consistency: Consistency | None = None,
 ) -> tuple[list[Entry], str | None]:
     """Returns the entries of one page, and the cursor of the next page if there is one."""
     start = encoding.key_bytes(prefix)
@@ -191,27 +239,28 @@ async def scan_page(
     query = f"&limit={limit}&prefix={quote(encoding.text_prefix(start), safe='')}"
     if cursor is not None:
         query += f"&cursor={quote(cursor, safe='')}"
-    path = f"/v1/kv/{transport.options.namespace_segment}"
-    return (await transport.send(Request(Kind.READ, "GET", hedged_target(transport, path, query), parse))).value
+    query += _consistency_query(consistency)
+    path = hedged_target(transport, f"/v1/kv/{transport.options.namespace_segment}", query, timeout)
+    return (await transport.send(Request(Kind.READ, "GET", path, parse, timeout=timeout))).value
 
 
-async def invalidate(transport: Transport, selection: dict[str, Any]) -> None:
+async def invalidate(transport: Transport, selection: dict[str, Any], timeout: Duration | None = None) -> None:
     # An invalidation has only one attempt at a time. The node gets half of the call's timeout, which leaves time to try
     # a second node.
-    timeout = transport.options.timeout
+    seconds = transport.options.call_timeout(timeout)
     request = Request(
-        Kind.WRITE, "POST", target("/v1/invalidate", timeout / 2), lambda response: response.json()["invalidated"]
+        Kind.WRITE, "POST", target("/v1/invalidate", seconds / 2), lambda response: response.json()["invalidated"]
     )
     request.body = encoding.to_json(selection | {"ns": transport.options.namespace})
-    await transport.send_unhedged(request, monotonic() + timeout, retries_unknown=True)
+    await transport.send_unhedged(request, monotonic() + seconds, retries_unknown=True)
 
 
-async def invalidate_prefix(transport: Transport, prefix: Key) -> None:
+async def invalidate_prefix(transport: Transport, prefix: Key, timeout: Duration | None = None) -> None:
     try:
         text = encoding.key_bytes(prefix).decode()
     except UnicodeDecodeError:
         raise ValueError(f"invalid prefix {prefix!r}: an invalidation needs a prefix that is UTF-8") from None
-    await invalidate(transport, {"prefix": text})
+    await invalidate(transport, {"prefix": text}, timeout)
 
 
 def _voters_path(group: int) -> str:
@@ -263,7 +312,9 @@ async def _change_voters(transport: Transport, method: str, path: str, body: byt
     progress = await transport.send_unhedged(request, deadline, retries_unknown=False)
 
     # An operation that has started does not undo its earlier steps, so the outcome of every later error is unknown.
-    poll = Request(Kind.READ, "GET", f"/v1/operations/{quote(progress.id, safe='')}", _Progress.parse)
+    poll = Request(
+        Kind.READ, "GET", f"/v1/operations/{quote(progress.id, safe='')}", _Progress.parse, token=request.token
+    )
     try:
         while progress.state == "running":
             if monotonic() + _OPERATION_POLL_SECONDS >= deadline:

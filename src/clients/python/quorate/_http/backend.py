@@ -5,6 +5,7 @@ circuit breaker is open, a load with `fail_open` fails open: it calls its loader
 """
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
@@ -12,10 +13,11 @@ from .._backend import Backend, Fill, Lookup
 from .._errors import CacheUnavailable, Refused
 from .._options import CacheOptions, Key, LoadOptions, Settings
 from .._runtime import Runtime
-from . import api, leases
-from .encoding import ValueSerializer
+from . import api, leases, many
+from .encoding import value_fields
 from .options import ClientOptions
 from .transport import Transport
+from .values import LoadSerializer, Values
 
 T = TypeVar("T")
 Item = TypeVar("Item")
@@ -24,10 +26,10 @@ _BLOCK_SECONDS = 1  # The longest time for which one request waits at the server
 _CONCURRENT_KEYS_MAX = 32  # Each key of a batch needs requests of its own, and so a connection.
 
 
-def load_options(options: ClientOptions) -> CacheOptions:
+def load_options(options: ClientOptions, values: Values) -> CacheOptions:
     """Returns those options of a client that configure its loads."""
     selected = {name: value for name, value in options.items() if name in LoadOptions.__annotations__}
-    return cast(CacheOptions, selected | {"serializer": ValueSerializer()})
+    return cast(CacheOptions, selected | {"serializer": LoadSerializer(values)})
 
 
 class HttpBackend(Backend):
@@ -41,9 +43,19 @@ class HttpBackend(Backend):
         await self._call(leases.ping)
 
     async def read(self, keys: Sequence[Key], settings: Settings) -> list[Lookup | Exception]:
-        return await self._call_each(
-            keys, lambda transport, key: leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0)
+        hits: dict[Key, Lookup | Exception] = {}
+        if len(keys) > 1:
+            found = await self._call(lambda transport: _read_hits(transport, keys, settings.refresh_ms))
+            if isinstance(found, Exception):
+                return [_for_load(found)] * len(keys)
+            hits |= found
+
+        rest = [key for key in keys if key not in hits]
+        replies = await self._call_each(
+            rest, lambda transport, key: leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0)
         )
+        lookups = hits | dict(zip(rest, replies))
+        return [lookups[key] for key in keys]
 
     async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Lookup | Exception:
         [reply] = await self._call_each(
@@ -102,6 +114,16 @@ class HttpBackend(Backend):
             replies = [error] * len(items)
         self.breaker.record(not all(isinstance(reply, CacheUnavailable) for reply in replies))
         return replies
+
+
+async def _read_hits(transport: Transport, keys: Sequence[Key], refresh_ms: int) -> dict[Key, Lookup]:
+    """Returns the lookups of the keys that need no lease."""
+    entries = await many.read(transport, keys)
+    return {
+        key: (json.dumps(value_fields(entry.value)).encode(), 0)
+        for key, entry in entries.items()
+        if not leases.is_refresh_due(entry, refresh_ms)
+    }
 
 
 async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | Exception]:

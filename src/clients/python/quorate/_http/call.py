@@ -6,10 +6,12 @@ settles the call if it is a success, or a refusal that the cluster has stored un
 """
 
 import asyncio
+import logging
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from .._errors import (
     CertificateRejected,
@@ -21,6 +23,7 @@ from .._errors import (
     TransientRefusal,
     Unreachable,
 )
+from .._types import Attempt
 from . import refusals
 from .endpoints import Endpoint
 from .messages import MALFORMED, Fault, Kind, NoResponse, Request, Response
@@ -30,10 +33,16 @@ if TYPE_CHECKING:
     from .transport import Transport
 
 T = TypeVar("T")
+_log = logging.getLogger("quorate")
 _ATTEMPTS_IN_FLIGHT_MAX = 8
 _BUDGET_POLL_SECONDS = 0.05  # How often a call that the hedge budget has refused tries again.
 _UPLOAD_BYTES_PER_SECOND = 1 << 20  # The time that a body needs at this rate does not count as silence.
 _AVOIDED_STATUSES = {500, 502, 503, 504}  # After these, the client's calls prefer other endpoints for a while.
+_FAULT_NAMES: dict[Fault, Literal["unreachable", "certificate-rejected", "lost"]] = {
+    Fault.UNCONNECTED: "unreachable",
+    Fault.CERTIFICATE: "certificate-rejected",
+    Fault.LOST: "lost",
+}
 
 
 class Incomplete(Exception):
@@ -53,14 +62,30 @@ class Reply(Generic[T]):
 class _Attempt:
     task: asyncio.Task[Response | NoResponse]
 
-    def __init__(self, endpoint: Endpoint, silent_from: float) -> None:
+    def __init__(self, endpoint: Endpoint, silent_from: float, *, is_first: bool) -> None:
         self.endpoint = endpoint
         self.silent_from = silent_from  # The monotonic time from which silence counts. It may be in the future.
+        self.started_at = monotonic()
+        self.is_first = is_first
         self.is_hedge = False
         self.is_forced = False  # Whether it is a hedge beyond the budget.
 
     def on_bytes(self) -> None:
         self.silent_from = max(self.silent_from, monotonic())
+
+    def report(self, hook: Callable[[Attempt], object]) -> None:
+        """Passes the attempt to the application's hook, once its task has ended."""
+        result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"] = "cancelled"
+        if not self.task.cancelled():
+            response = NoResponse(Fault.LOST, "") if self.task.exception() else self.task.result()
+            result = response.status if isinstance(response, Response) else _FAULT_NAMES[response.fault]
+
+        duration = monotonic() - self.started_at
+        kind: Literal["first", "retry", "hedge"] = "hedge" if self.is_hedge else "first" if self.is_first else "retry"
+        try:
+            hook(Attempt(self.endpoint.url, duration, result, kind))
+        except Exception:
+            _log.warning("on_attempt has failed, which does not affect the call", exc_info=True)
 
     def cancel(self) -> None:
         if self.task.cancel() or self.task.cancelled() or self.task.exception():
@@ -174,8 +199,11 @@ class Call(Generic[T]):
     def _start(self, endpoint: Endpoint) -> _Attempt:
         request = self._request
         expected_silence = request.wait + len(request.body or b"") / _UPLOAD_BYTES_PER_SECOND
-        attempt = _Attempt(endpoint, silent_from=monotonic() + expected_silence)
+        attempt = _Attempt(endpoint, silent_from=monotonic() + expected_silence, is_first=not request.was_attempted)
+        request.was_attempted = True
         attempt.task = self._transport.spawn(self._transport.exchange(endpoint, request, attempt.on_bytes))
+        if (hook := self._transport.options.on_attempt) is not None:
+            attempt.task.add_done_callback(lambda _: attempt.report(hook))
         attempt.task.add_done_callback(self._wake)
 
         self._in_flight.append(attempt)

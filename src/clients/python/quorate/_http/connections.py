@@ -12,7 +12,6 @@ from yarl import URL
 from .endpoints import Endpoint
 from .event_stream import EventStream
 from .messages import Fault, Kind, NoResponse, Request, Response
-from .options import Token
 
 
 class _Lost(aiohttp.ClientError):
@@ -34,8 +33,7 @@ async def _prevent_retry(request: aiohttp.ClientRequest, send: aiohttp.ClientHan
 
 
 class Connections:
-    def __init__(self, token: Token | None, tls: ssl.SSLContext | None) -> None:
-        self._token = token
+    def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._streams: set[EventStream] = set()
 
         # Any limit on connections would let the attempts at a silent node block their own hedges.
@@ -62,8 +60,8 @@ class Connections:
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError) as error:
             fault, reason = Fault.LOST, str(error) or type(error).__name__
 
-        if self._token:  # A server that is no node may have echoed the request.
-            reason = reason.replace(self._token.secret, repr(self._token))
+        if request.token:  # A server that is no node may have echoed the request.
+            reason = reason.replace(request.token.secret, repr(request.token))
         return NoResponse(fault, f"{endpoint.url}: {reason}")
 
     async def _exchange(self, endpoint: Endpoint, request: Request[Any], on_bytes: Callable[[], None]) -> Response:
@@ -71,8 +69,8 @@ class Connections:
         if request.body is not None:
             headers["Content-Type"] = "application/json"
         # A probe may go to an address that is not yet known to belong to the cluster, so it has no credential.
-        if self._token and request.kind is not Kind.PROBE:
-            headers["Authorization"] = f"Bearer {self._token.secret}"
+        if request.token and request.kind is not Kind.PROBE:
+            headers["Authorization"] = f"Bearer {request.token.secret}"
         # Only a discovered address has the id. A node of another cluster refuses a request with this header.
         if endpoint.cluster_id is not None:
             headers["X-Quorate-Cluster-Id"] = endpoint.cluster_id

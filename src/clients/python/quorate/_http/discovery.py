@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import logging
 import math
+from dataclasses import replace
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -56,7 +57,8 @@ class Discovery:
 
     async def _refresh(self) -> None:
         try:
-            self._adopt((await self._transport.send(_READ_TOPOLOGY)).value)
+            # The request is copied, because a call stores its token in it.
+            self._adopt((await self._transport.send(replace(_READ_TOPOLOGY))).value)
         except Error as error:
             _log.debug("reading the topology failed, so the known nodes are kept: %s", error)
         finally:

@@ -12,6 +12,7 @@ from urllib.parse import quote
 from .._backend import Fill, Lookup
 from .._errors import CacheUnavailable, Refused, StaleFence, VersionMismatch
 from .._options import Key, Settings
+from .._types import Entry
 from . import api, encoding
 from .call import Call
 from .messages import Kind, Request, Response
@@ -25,6 +26,10 @@ async def ping(transport: Transport) -> None:
     await transport.send(Request(Kind.READ, "GET", "/readyz", lambda response: None))
 
 
+def is_refresh_due(entry: Entry, refresh_ms: int) -> bool:
+    return bool(refresh_ms) and entry.expires_in_ms is not None and entry.expires_in_ms <= refresh_ms
+
+
 async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Lookup:
     """Reads a key, and requests its lease if it is missing or due for a refresh.
 
@@ -36,8 +41,7 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
         """Returns the data, if there is any, and whether the lease must be requested."""
         if response.status == 404:
             return None, True
-        expires_in_ms = encoding.read_entry(response.json()).expires_in_ms
-        return response.body, bool(refresh_ms) and expires_in_ms is not None and expires_in_ms <= refresh_ms
+        return response.body, is_refresh_due(encoding.read_entry(response.json()), refresh_ms)
 
     first_read = api.key_request(transport, "GET", key, parse_first_read)
     schedule = transport.schedule(first_read)
@@ -53,6 +57,8 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
             return data, 0  # The token 0 means that the value can be used, and that there is no lease.
 
         request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms)
+        request.token = first_read.token
+        request.was_attempted = failure is not None
         attempt_deadline = min(deadline, monotonic() + request.wait + _FILL_READ_SILENCE_SECONDS)
         try:
             return (await Call(transport, request, schedule, attempt_deadline).run(only=reply.endpoint)).value

@@ -10,7 +10,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
+from .._options import Duration
 from .event_stream import EventStream
+from .options import Token
 
 T = TypeVar("T")
 
@@ -66,6 +68,9 @@ class Request(Generic[T]):
     key: bytes | None = None  # With discovery, the slot of this key decides the order of the endpoints.
     wait: float = 0  # The seconds for which the request may wait at the node on purpose.
     accepts_miss: bool = False  # Whether `parse` also gets the 404 of a missing key.
+    timeout: Duration | None = None  # The call's own timeout, which replaces that of the client.
+    token: Token | None = None  # The Transport sets it when the call begins.
+    was_attempted: bool = False  # Whether the hook must report the next attempt as a retry or a hedge.
 
 
 # The errors that come from reading a body which is not JSON, or which has another structure.

@@ -3,10 +3,12 @@
 import os
 import re
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from urllib.parse import quote
 
-from .._options import Duration, LoadOptions, milliseconds
+from .._errors import Error
+from .._options import Duration, LoadOptions, Serializer, milliseconds
+from .._types import Attempt
 from .endpoints import parse_endpoint
 
 DEFAULT_ENDPOINT = "127.0.0.1:7070"
@@ -18,8 +20,10 @@ class ClientOptions(LoadOptions, total=False):
 
     namespace: str
     """The namespace of all keys: `default` by default."""
-    token: str | None
-    """The credential for a cluster with authentication."""
+    token: str | Callable[[], str] | None
+    """The credential for a cluster with authentication, or a function that returns it, once for each call. The function
+    runs in the client's event loop, so it must neither block nor use the client.
+    """
     ca_file: str | os.PathLike[str] | None
     """A PEM file with the CAs, which replace those of the system. All endpoints then use `https`."""
     cert_file: str | os.PathLike[str] | None
@@ -32,6 +36,12 @@ class ClientOptions(LoadOptions, total=False):
     """The silence after which a call also tries another endpoint: 0.3 seconds by default."""
     discovery: bool
     """Whether to learn the other nodes, and to route by key. It is off by default."""
+    on_attempt: Callable[[Attempt], object] | None
+    """A function that receives each attempt when it ends. It runs in the client's event loop, so it must neither block
+    nor use the client. Its errors are only logged.
+    """
+    serializer: Serializer | None
+    """An object such as `pickle`, which converts all values to bytes. By default, values are stored as JSON."""
 
 
 class Token:
@@ -68,12 +78,32 @@ class HttpOptions:
             raise ValueError(f"invalid namespace {self.namespace!r}: expected a name")
         self.namespace_segment = quote(self.namespace, safe="")
 
-        self.token = None if (secret := options.get("token")) is None else Token(secret)
+        token = options.get("token")
+        self._token = token if token is None or callable(token) else Token(token)
+        self.on_attempt = options.get("on_attempt")
+        if self.on_attempt is not None and not callable(self.on_attempt):
+            raise TypeError(f"invalid on_attempt {self.on_attempt!r}: expected a function")
+
         self.timeout = milliseconds("timeout", options.get("timeout", 5)) / 1000
         self.hedge_delay = milliseconds("hedge_delay", options.get("hedge_delay", 0.3)) / 1000
         self.discovery = options.get("discovery", False)
         if not isinstance(self.discovery, bool):  # The string "false" would count as true.
             raise TypeError(f"invalid discovery {self.discovery!r}: expected True or False")
+
+    def current_token(self) -> Token | None:
+        if not callable(self._token):
+            return self._token
+
+        try:
+            return Token(self._token())
+        except Exception as cause:
+            error = Error(f"the token function has raised an error or returned no token ({type(cause).__name__})")
+            error.outcome = "not_applied"
+            raise error from cause
+
+    def call_timeout(self, timeout: Duration | None) -> float:
+        """Returns the timeout of a call, which may have its own."""
+        return self.timeout if timeout is None else milliseconds("timeout", timeout) / 1000
 
     def describe(self) -> str:
         """Returns the arguments of the client's repr, which must not contain the token."""

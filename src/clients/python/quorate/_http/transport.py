@@ -8,6 +8,7 @@ write. `send_unhedged` has one attempt at a time, each after a probe: a request 
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -54,11 +55,12 @@ class Transport:
 
     async def send(self, request: Request[T], deadline: float | None = None) -> Reply[T]:
         """Sends a request that is safe to repeat, with retries and hedges."""
-        return await Call(self, request, self.schedule(request), deadline or monotonic() + self.options.timeout).run()
+        deadline = deadline or monotonic() + self.options.call_timeout(request.timeout)
+        return await Call(self, request, self.schedule(request), deadline).run()
 
     async def send_idempotent(self, request: Request[T]) -> Reply[T]:
         """Sends a write with an idempotency key, so that the cluster executes only one of its attempts."""
-        deadline = monotonic() + min(self.options.timeout, _WRITE_SECONDS_MAX) + request.wait
+        deadline = monotonic() + min(self.options.call_timeout(request.timeout), _WRITE_SECONDS_MAX) + request.wait
         if not self.clock.is_current():
             await self._probe(self.schedule(request), deadline)
 
@@ -93,7 +95,7 @@ class Transport:
     async def _probe(self, schedule: Schedule, deadline: float) -> Endpoint:
         """Returns an endpoint that has just sent the cluster time. An error is that of a write which was never sent."""
         try:
-            return (await Call(self, _PROBE, schedule, deadline).run()).endpoint
+            return (await Call(self, replace(_PROBE), schedule, deadline).run()).endpoint
         except Error as error:
             failure = Unreachable(*error.args) if isinstance(error, Timeout) else error
         failure.outcome = "not_applied"
@@ -107,12 +109,15 @@ class Transport:
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("this client belongs to another event loop: create one client for each loop")
+
+        # The cluster knows an idempotency key only for one user, so all attempts must have the same token.
+        request.token = request.token or self.options.current_token()
         return Schedule(self._discovery.order(request.key) if self._discovery else self._given)
 
     async def exchange(
         self, endpoint: Endpoint, request: Request[Any], on_bytes: Callable[[], None]
     ) -> Response | NoResponse:
-        self._connections = self._connections or Connections(self.options.token, self.options.tls)
+        self._connections = self._connections or Connections(self.options.tls)
         return await self._connections.exchange(endpoint, request, on_bytes)
 
     def avoid(self, endpoint: Endpoint) -> None:
