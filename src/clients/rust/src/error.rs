@@ -17,13 +17,14 @@ const TEXT_MAX: usize = 200;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// The request, an address or an option is not valid, and nothing was sent. An entry or a change event
-    /// that cannot be decoded is reported in this way too, and so is the failure of a token function.
+    /// that cannot be decoded is reported in this way too.
     #[error("{0}")]
     Invalid(String),
-    /// No node accepted a connection. Nothing was sent.
+    /// No node accepted a connection, or the [token function](crate::Client::token_from) failed. Nothing
+    /// was sent.
     #[error("{endpoint}: {detail}")]
     Unreachable {
-        /// The last node that was tried.
+        /// The last node that was tried, or `token function`.
         endpoint: String,
         /// Why the connection failed.
         detail: String,

@@ -37,10 +37,17 @@ impl Token {
             Self::Function(function) => function,
         };
 
+        // The error is a temporary one, so that a short outage of the token's source ends no watch and no
+        // renewal of a lock.
+        let failed = |detail| ClientError::Unreachable {
+            endpoint: "token function".to_owned(),
+            detail,
+            is_untrusted: false,
+        };
         let token = timeout_at(deadline, function())
             .await
             .unwrap_or_else(|_| Err("it did not return within the call's timeout".to_owned()))
-            .map_err(|error| ClientError::Invalid(format!("the token function failed: {error}")))?;
+            .map_err(failed)?;
 
         let mut header = bearer(&token)?;
         header.set_sensitive(true);
@@ -52,7 +59,8 @@ impl Client {
     /// Takes the token from a function, so that it can be rotated. This replaces any other token.
     ///
     /// The function runs once for each call, within the call's timeout, so it should cache its token. It does
-    /// not run again for a retry, or after a 401. If it fails, the call fails with [`ClientError::Invalid`].
+    /// not run again for a retry, or after a 401. If it fails, the call fails with
+    /// [`ClientError::Unreachable`].
     pub fn token_from<F, E>(self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, E>> + Send + 'static,

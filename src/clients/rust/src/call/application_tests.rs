@@ -172,7 +172,8 @@ async fn token_function_that_fails_or_hangs_sends_nothing() {
     let hanging = client.token_from(pending::<Result<String, String>>);
 
     for client in [failing, hanging] {
-        assert_eq!(client.incr("k", 1).await.unwrap_err().outcome(), Outcome::NotApplied);
+        let error = client.incr("k", 1).await.unwrap_err();
+        assert!(error.outcome() == Outcome::NotApplied && error.is_temporary(), "{error:?}");
     }
     assert_eq!((nodes.requests().len(), nodes.now_ms()), (0, 5000));
 }
