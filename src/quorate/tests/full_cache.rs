@@ -47,7 +47,7 @@ impl Cache {
         }
     }
 
-    /// Writes values of 40 kB without a TTL. The log and the other groups make room for them in the
+    /// Writes values of 40 kB without a TTL. The log and the other groups free space for them in the
     /// background.
     async fn write_persistent(&self, prefix: &str, count: usize) {
         for number in 0..count {

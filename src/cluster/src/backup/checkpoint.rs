@@ -53,7 +53,7 @@ pub(super) fn view(
     let encode = move |data: &Frozen, cursor: Bytes| {
         let PageRequest { from, last, number } =
             wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
-        // Nobody waits for a copy of a request that is older than the latest one.
+        // The reader no longer waits for a copy of a request that is older than the latest one.
         if number.is_some() && number <= latest.0 {
             return Ok(latest.1.clone());
         }
