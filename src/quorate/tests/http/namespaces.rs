@@ -121,16 +121,17 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
     let client = cluster.client(0);
     client.put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
     fill(client, "default", 1_500, 10_000).await;
-    let found = get_namespace(client, "default").await;
-    let keys = found["keys"].as_u64().unwrap();
 
-    // About 800 of these values fit into 8 MiB.
-    assert!((500..900).contains(&keys), "{found}");
-    // Eviction follows the write that exceeds the limit, and the last batch is an eighth of the memory.
-    eventually("the keys fit into the memory", async || {
-        (get_namespace(client, "default").await["bytes"].as_u64().unwrap() < 8 << 20).then_some(())
+    // Until the quotas are next computed, each group may borrow all the memory that was free before the
+    // burst.
+    let found = eventually("the keys fit into the memory", async || {
+        let found = get_namespace(client, "default").await;
+        (found["bytes"].as_u64().unwrap() < 8 << 20).then_some(found)
     })
     .await;
+
+    // About 800 of these values fit into 8 MiB.
+    assert!((500..900).contains(&found["keys"].as_u64().unwrap()), "{found}");
     assert_eq!(client.get("/v1/kv/default/1499").await.status, 200, "what was just written is there");
     for group in 1..=data_groups() {
         eventually("the replicas are equal", async || {
