@@ -54,7 +54,7 @@ impl Cache {
             let command = format!("SET {prefix}{number} {}", "x".repeat(40_000));
             let is_accepted =
                 async || Redis::connect(self.cluster.servers[0].resp).await.call(&command).await == "+OK";
-            eventually("the node has room", async || is_accepted().await.then_some(())).await;
+            eventually("the write is accepted", async || is_accepted().await.then_some(())).await;
         }
 
         // The memory is measured periodically, so it takes a moment until it includes the last of these keys.
@@ -187,7 +187,7 @@ async fn value_that_exceeds_the_share_of_a_quota_is_refused_and_evicts_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn value_without_room_in_the_share_of_memory_is_refused_unless_a_script_allows_oom() {
+async fn value_that_does_not_fit_into_the_share_of_memory_is_refused_unless_a_script_allows_oom() {
     let mut cache = Cache::start(1, 1, 4 * MIB).await;
     cache.write_persistent("", 90).await;
     let value = "x".repeat(250_000);

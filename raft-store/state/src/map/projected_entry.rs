@@ -1,5 +1,5 @@
-//! Estimates the entry that a command would store, so that the leader can refuse one that no quota has room
-//! for.
+//! Estimates the entry that a command would store, so that the leader can refuse one that is too large for
+//! its quota.
 
 use quorate_primitives::key::Key;
 

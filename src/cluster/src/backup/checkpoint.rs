@@ -53,7 +53,9 @@ pub(super) fn view(
     let encode = move |data: &Frozen, cursor: Bytes| {
         let PageRequest { from, last, number } =
             wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
-        // The reader no longer waits for a copy of a request that is older than the latest one.
+
+        // A repeated request gets its page again. A delayed copy of an older request gets the same response,
+        // which is harmless, because the backup has stopped waiting for it.
         if number.is_some() && number <= latest.0 {
             return Ok(latest.1.clone());
         }

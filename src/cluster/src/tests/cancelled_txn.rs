@@ -54,7 +54,7 @@ async fn read_unless_locked(node: &ClusterNode, key: &Key) -> Result<Option<Byte
     timeout(ROUND_TRIPS, read(node, name, Consistency::Linearizable)).await.map(Result::unwrap)
 }
 
-/// Regression test: each of these prepares took its turn after its caller had left, and then kept the key
+/// Regression test: each of these prepares was applied after its caller had left, and then kept the key
 /// locked until it was overdue.
 #[test]
 fn waiting_prepares_of_cancelled_transactions_never_lock_their_keys() {
@@ -123,7 +123,7 @@ fn cancelled_transaction_unlocks_one_group_while_it_waits_in_another() {
     });
 }
 
-/// Regression test: the first prepare of every copy waited for its turn on a busy key, although its attempt
+/// Regression test: the first prepare of every copy waited in the queue of a busy key, although its attempt
 /// could rarely get the other keys in time. Each hedge therefore locked the key once more.
 #[test]
 fn copies_of_an_idempotent_transaction_lock_a_busy_key_once() {

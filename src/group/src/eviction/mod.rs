@@ -393,6 +393,8 @@ impl Evictor {
 
         let overhead = self.bytes();
         let excesses = quotas.excesses(map, overhead);
+
+        // A group that is over its quota, but has no excess to evict for it, has reached its eviction floor.
         let is_at_floor =
             quotas.bytes_over(map, overhead) > 0 && excesses.iter().all(|(namespace, _)| namespace.is_some());
         let is_far =

@@ -24,7 +24,7 @@ type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 pub enum QuotaRefusal {
     /// A namespace is full, and cannot evict.
     Full(String),
-    /// One command stores an entry for which a quota has no room. The other commands would be accepted.
+    /// One command stores an entry that is too large for a quota. The other commands would be accepted.
     TooLarge(String),
 }
 

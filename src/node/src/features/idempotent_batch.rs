@@ -1,7 +1,7 @@
 //! Executes a batch that has an idempotency key (`docs/design/idempotency.md`).
 //!
 //! A client repeats such a batch as a whole, so two things differ from a batch without a key:
-//! - The batch is charged to the rate limits at once. If each part were charged when its turn comes, the
+//! - The batch is charged to the rate limits at once. If each part were charged when it is executed, the
 //!   first parts of every copy would use up the limit, and the last would never run.
 //! - The operations on one key form a chain, in which each [follows](IdempotentRequest::follows) the record
 //!   of the one before. An operation that is refused for good gets a record that [skips](Guarded::skip) it,
@@ -96,7 +96,8 @@ impl<'a> IdempotentBatch<'a> {
     pub fn record_refusal(&self, key: &Key, request: &IdempotentRequest, error: &Error) {
         use ErrorKind::{DiskFull, Forbidden, QuotaExceeded, TooLarge};
 
-        // After any other error the client repeats the batch, and the operation must keep its turn.
+        // After any other error the client repeats the batch, and the later operations must wait for this
+        // one.
         if error.outcome == Some(Outcome::NotApplied)
             && matches!(error.kind, DiskFull | Forbidden | QuotaExceeded | TooLarge)
         {
