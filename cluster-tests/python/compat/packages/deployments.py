@@ -16,10 +16,10 @@ APPLICATION_RULES = "~* &* +@all -@admin +role db=default"
 
 
 class Certificates:
-    """A new CA, and certificates for three nodes on loopback."""
+    """A new CA, and certificates for three nodes on loopback. The flags are those of `quorate tls init`."""
 
-    def __init__(self, directory):
-        run(server_binary(), "tls", "init", directory, "--nodes", 3)
+    def __init__(self, directory, *flags):
+        run(server_binary(), "tls", "init", directory, "--nodes", 3, *flags)
         self.directory = directory
         self.ca_file = str(directory / "ca.pem")
 

@@ -8,6 +8,7 @@ close the connection.
 import asyncio
 import itertools
 import json
+import socket
 import ssl
 import time
 from dataclasses import dataclass, field
@@ -48,6 +49,9 @@ def problem_document(status, name, outcome="not_applied", **fields):
 def problem(status, name, outcome="not_applied", *, stored=False, headers=(), **fields):
     headers = {"content-type": "application/problem+json", "x-quorate-stored": json.dumps(stored), **dict(headers)}
     return Response(status, json.dumps(problem_document(status, name, outcome, **fields)).encode(), headers)
+
+
+NO_LEADER = problem(503, "no-leader")
 
 
 def encode(first_line, headers, body):
@@ -93,6 +97,11 @@ class Request:
         return self.method, self.target, headers, self.body
 
 
+def expect_not_before(request, start, seconds):
+    # Timers may be rounded to milliseconds.
+    assert request.at - start > seconds - 0.01, f"{request} came after {request.at - start:.3f} s, not {seconds} s"
+
+
 async def forward(request):
     """Passes the request to the node, which has no authentication and would refuse a token."""
     reader, writer = await asyncio.open_connection(HOST, request.endpoint.node_port)
@@ -106,6 +115,21 @@ async def forward(request):
     return Response(int(first_line[1]), body, headers)
 
 
+def forward_after(seconds):
+    async def script(request):
+        await asyncio.sleep(seconds)
+        return await forward(request)
+
+    return script
+
+
+async def forward_and_close(request):
+    """Makes the client dial again for its next attempt."""
+    response = await forward(request)
+    response.headers["connection"] = "close"
+    return response
+
+
 async def lose_response(request):
     await forward(request)
 
@@ -117,6 +141,23 @@ async def lose_request(request):
 async def stay_silent(request):
     """Ends when the client closes the connection."""
     await request.reader.read()
+
+
+def stream(*events, then=stay_silent):
+    """Returns a script that sends events, each with a type, a cursor and data, and then continues with another."""
+
+    async def script(request):
+        request.writer.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nconnection: close\r\n\r\n")
+        for event in events:
+            send_event(request, *event)
+        await then(request)
+
+    return script
+
+
+def send_event(request, name, cursor, data):
+    cursor_line = f"id: {cursor}\n" if cursor else ""
+    request.writer.write(f"event: {name}\n{cursor_line}data: {json.dumps(data)}\n\n".encode())
 
 
 def in_order(*steps):
@@ -143,13 +184,18 @@ class Endpoint:
         self.tls = tls
         self.requests = []
         self.attempts = []
+        # `connections` counts all that were accepted, and `tasks` has one task for each that is still open.
         self.connections = 0
         self.tasks = set()
 
-    async def start(self):
-        self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024, limit=HEAD_BYTES_MAX, ssl=self.tls)
-        port = self.server.sockets[0].getsockname()[1]
-        self.url = f"{'https' if self.tls else 'http'}://{HOST}:{port}{self.prefix}"
+    async def start(self, listener=None):
+        """Accepts connections on this listening socket, or else on a free port."""
+        listener = listener or socket.create_server((HOST, 0))
+        self.server = await asyncio.start_server(
+            self.serve, sock=listener, backlog=1024, limit=HEAD_BYTES_MAX, ssl=self.tls
+        )
+        self.host, port = listener.getsockname()
+        self.url = f"{'https' if self.tls else 'http'}://{self.host}:{port}{self.prefix}"
 
     async def serve(self, reader, writer):
         self.connections += 1
@@ -177,6 +223,16 @@ class Endpoint:
         """Forgets the earlier attempts, and treats the next ones as `in_order` does."""
         self.attempts = []
         self.script = in_order(*steps)
+
+    def pause(self):
+        """Accepts connections and sends no response, like a node whose process is stopped."""
+        self.script = self.background_script = stay_silent
+
+    def resume(self):
+        self.script = self.background_script = forward
+
+    def probes(self):
+        return [request for request in self.requests if request.path.endswith("/readyz")]
 
     def open_attempts(self):
         return [request for request in self.attempts if request.is_open]

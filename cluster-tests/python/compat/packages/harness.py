@@ -16,6 +16,7 @@ import json
 import re
 import socket
 import tempfile
+import time
 from pathlib import Path
 from urllib.parse import quote
 
@@ -25,11 +26,10 @@ from support.resp import Connection
 
 HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
 # The clients that lack each feature: `get_or_load` for many keys, and a serializer of the application's choice.
-# The Rust client can have a client certificate, but its driver has no setting for one.
 LACKING = {
     "batches": ["go"],
     "serializers": ["python-http", "python-http-asyncio", "node-http", "go"],
-    "client certificates": ["rust"],
+    "client certificates": [],
 }
 
 # The timeout of a step, which is a single wait in a scenario, such as for a driver's reply.
@@ -38,6 +38,8 @@ STEP_SECONDS_MAX = 45
 LONG_MS = 60_000
 # A lease or lock of this length expires during a scenario, unless it is renewed.
 SHORT_MS = 3_000
+# Even a third of this timeout, after which a call hedges whatever its hedge delay is, is longer than a step.
+ENDLESS_MS = 200_000
 REPLY_BYTES_MAX = 64 << 20
 
 # These two match a request (over RESP, only CACHE.GET), and a miss that grants no fill lease, in HTTP,
@@ -66,6 +68,21 @@ async def until(condition, description):
     await step(poll(), description)
 
 
+async def read_until(driver, keys, condition, description):
+    """Keeps reading the keys, because an HTTP client probes, resolves and discovers only while there are calls."""
+    deadline = time.monotonic() + STEP_SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {description}"
+        for key in keys:
+            await driver.send("kv_get", key=key)
+        await asyncio.sleep(0.02)
+
+
+async def read_for(driver, keys, seconds):
+    end = time.monotonic() + seconds
+    await read_until(driver, keys, lambda: time.monotonic() > end, f"{seconds} s to pass")
+
+
 def equal(actual, expected, description="the result"):
     assert actual == expected, f"{description}: expected {expected!r}, got {actual!r}"
 
@@ -92,6 +109,7 @@ class Proxy:
         self.target = target
         self.host = host
         self.port = port
+        self.connections = 0
         self.requests = 0
         self.misses = 0
         self.sent = bytearray()
@@ -110,6 +128,7 @@ class Proxy:
         self.url = f"http://{self.host}:{self.port}"
 
     async def serve(self, client_reader, client):
+        self.connections += 1
         node_reader, node = await asyncio.open_connection(HOST, self.target)
         is_plain_read = False
 
@@ -185,7 +204,8 @@ class Origin:
 
     async def start(self):
         self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024)
-        self.url = f"http://{HOST}:{self.server.sockets[0].getsockname()[1]}"
+        self.port = self.server.sockets[0].getsockname()[1]
+        self.url = f"http://{HOST}:{self.port}"
 
     async def serve(self, reader, writer):
         try:
@@ -215,6 +235,9 @@ class Call:
         reply = yield from step(self.reply, self.description).__await__()
         assert "error" not in reply, f"{self.description} failed: {reply}"
         return reply["ok"]
+
+    async def succeeds(self):
+        return "error" not in await step(self.reply, self.description)
 
     async def raises(self, *kinds, outcome=None):
         """Returns the reply, which must be one of these errors. With `outcome`, it must also have that outcome."""
@@ -344,10 +367,10 @@ class Target:
             return node.http
         return node.resp_cluster if self.mode == "cluster" else node.resp
 
-    async def start_driver(self, ports, settings):
+    async def start_driver(self, ports, settings, launcher):
         """Without `ports` or `endpoints`, a standalone client connects through a proxy, and the others to all nodes.
 
-        A setting that is None is left to the client's default.
+        A setting that is None is left to the client's default. `launcher` is a command that executes the driver.
         """
         proxy = None
         if ports is None and "endpoints" not in settings and self.mode == "standalone":
@@ -366,7 +389,7 @@ class Target:
         settings = {name: value for name, value in (defaults | settings).items() if value is not None}
 
         driver = Driver(proxy)
-        await driver.start(self.program, settings)
+        await driver.start([*launcher, *self.program], settings)
         return driver
 
     async def close(self):
@@ -405,13 +428,13 @@ class Scenario:
     def name(self, suffix):
         return f"{self.prefix}:{suffix}"
 
-    async def driver(self, ports=None, **settings):
+    async def driver(self, ports=None, launcher=(), **settings):
         """Returns another process. A scenario that injects a lasting fault must pass a setting, to get its own."""
-        reusable = ports is None and not settings
+        reusable = ports is None and not launcher and not settings
         if reusable and self.target.idle:
             driver = self.target.idle.pop()
         else:
-            driver = await self.target.start_driver(ports, settings)
+            driver = await self.target.start_driver(ports, settings, launcher)
         driver.scenario = self
         (self.reusable if reusable else self.disposable).append(driver)
         return driver

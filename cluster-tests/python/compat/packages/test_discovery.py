@@ -11,13 +11,12 @@ cluster's id.
 import asyncio
 import binascii
 import random
-import time
 
 import pytest
 
 from compat.packages.deployments import Certificates
 from compat.packages.endpoint import forward, lose_request, success
-from compat.packages.harness import STEP_SECONDS_MAX, Proxy, StartFailed, equal, for_each_http_client, until
+from compat.packages.harness import STEP_SECONDS_MAX, Proxy, StartFailed, equal, for_each_http_client, read_until, until
 from support.cluster import Cluster
 
 SLOTS = 16_384
@@ -65,16 +64,6 @@ async def seed(s, nodes, groups, **options):
         return success(topology) if request.path == "/v1/topology" else await forward(request)
 
     return await s.endpoint(background_script=script, **options)
-
-
-async def read_until(driver, keys, condition, description):
-    """Discovery runs in the background, and only while there are calls."""
-    deadline = time.monotonic() + STEP_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {description}"
-        for key in keys:
-            await driver.send("kv_get", key=key)
-        await asyncio.sleep(0.02)
 
 
 async def use_for_writes(s, driver, node):

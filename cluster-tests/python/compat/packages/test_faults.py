@@ -1,8 +1,9 @@
 """Checks that the HTTP clients hide the failure of a node from the application, and apply each write exactly once.
 
 All clients run the workload of workload.py at once, while node 1, which is their first endpoint, is killed, paused,
-partitioned or restarted. A call is hedged if the client sends another attempt because the first is silent. The longest
-waits and the share of hedged calls depend on the machine, so they are printed and not asserted.
+partitioned or restarted. A call is hedged if the client sends another attempt because the first is silent. No call may
+exceed the default timeout. The longest waits and the share of hedged calls depend on the machine, so they are only
+printed. test_protocol.py asserts when a hedge is sent.
 """
 
 import asyncio
@@ -22,8 +23,8 @@ from support.nginx import Nginx
 from support.prerequisites import workspace_binary
 from support.processes import wait_until
 
-# A busy machine may stall for longer than the default timeout. A client that waits for a paused node still fails.
-TIMEOUT_MS = 30_000
+# Transactions on the same keys wait for each other, which can take longer than the default timeout on a busy machine.
+CONTENDED_TIMEOUT_MS = 30_000
 # Every worker completes this many iterations before, during and after a fault.
 ITERATIONS = 10
 
@@ -81,7 +82,7 @@ class Run(contextlib.AsyncExitStack):
         for group in await self.groups():
             await asyncio.to_thread(node.make_leader, group["id"])
 
-    async def start_drivers(self, endpoints=None, timeout_ms=TIMEOUT_MS):
+    async def start_drivers(self, endpoints=None, timeout_ms=None):
         """`endpoints` replaces the deployment's with a list for each client. The hedge delay is the default."""
         drivers = {}
         for client, scenario in self.scenarios.items():
@@ -146,7 +147,7 @@ async def restart(run, meanwhile):
 
 async def work_through(run, fault, role, deployment="plain", shares_accounts=False):
     await run.deploy(deployment, can_partition=fault is partition)
-    drivers = await run.start_drivers()
+    drivers = await run.start_drivers(timeout_ms=CONTENDED_TIMEOUT_MS if shares_accounts else None)
     await run.lead_all_groups(run.cluster.node(1 if role == "leader" else 2))
     workload = await run.start_workload(drivers, shares_accounts)
 

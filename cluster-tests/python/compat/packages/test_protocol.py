@@ -4,7 +4,7 @@ The clients connect to the endpoints of endpoint.py, where a script decides what
 each HTTP request of a call. A hedge is an attempt that a client sends because the earlier ones are silent. The argument
 `s` is a `Scenario` of harness.py.
 
-Apart from generous timeouts, a delay is asserted only as a lower limit, which a busy machine cannot violate. Where
+A busy machine cannot violate the lower limit of a delay. An upper limit applies only to the shortest of several. Where
 a client must not wait, the test makes that wait longer than `STEP_SECONDS_MAX`, the harness's timeout for each step
 of a scenario.
 
@@ -25,17 +25,22 @@ import time
 import pytest
 
 from compat.packages.endpoint import (
+    NO_LEADER,
     Response,
+    expect_not_before,
     forward,
+    forward_after,
     in_order,
     lose_request,
     lose_response,
     problem,
     problem_document,
+    send_event,
     stay_silent,
+    stream,
     success,
 )
-from compat.packages.harness import SHORT_MS, equal, for_each_http_client, until
+from compat.packages.harness import ENDLESS_MS, SHORT_MS, equal, for_each_http_client, until
 from compat.packages.values import decode_value, encode_value, read, write
 from support import HOST
 
@@ -43,15 +48,12 @@ pytestmark = pytest.mark.cluster(size=1, groups=1)
 
 # A call with this timeout is meant to reach its deadline.
 TIMEOUT_MS = 4_000
-# Even half of this timeout, after which a call hedges regardless of the budget, is longer than a step.
-ENDLESS_MS = 200_000
 HEDGE_MS = 100
 HOUR_MS = 3_600_000
 # A write's validity ends this long after the deadline of its call.
 VALIDITY_MARGIN_MS = 2_000
 TOKEN = "qrt_secret-0123456789abcdef"
 
-NO_LEADER = problem(503, "no-leader")
 QUOTA_EXCEEDED = problem(507, "quota-exceeded")
 
 
@@ -74,11 +76,6 @@ def expect_identical(attempts):
         equal(attempt.content(), attempts[0].content(), "a repeated attempt")
 
 
-def expect_not_before(request, start, seconds):
-    # Timers may be rounded to milliseconds.
-    assert request.at - start > seconds - 0.01, f"{request} came after {request.at - start:.3f} s, not {seconds} s"
-
-
 def by_attempt(first, later):
     """Returns a script that uses one script for the first attempt of each write, and another for the others."""
     seen = set()
@@ -87,14 +84,6 @@ def by_attempt(first, later):
         is_first = request.idempotency_key not in seen
         seen.add(request.idempotency_key)
         return await (first if is_first else later)(request)
-
-    return script
-
-
-def forward_after(seconds):
-    async def script(request):
-        await asyncio.sleep(seconds)
-        return await forward(request)
 
     return script
 
@@ -163,6 +152,22 @@ async def test_validity_comes_from_the_cluster_time_and_a_monotonic_clock(s):
 async def test_long_timeout_states_a_validity_that_the_cluster_accepts(s):
     a = await s.client(await s.endpoint(), timeout_ms=3_600_000)
     equal(await a.incr(s.key), "1")
+
+
+@for_each_http_client
+async def test_write_probes_again_if_the_estimate_is_over_a_minute_old(s):
+    endpoint = await s.endpoint()
+    a = await s.client(endpoint)
+    await a.incr(s.key)
+    await a.incr(s.key)
+
+    # The wait is real, because libfaketime cannot change the clocks of a Go program.
+    await asyncio.sleep(61)
+    equal(len(endpoint.requests), 3, "the number of requests before and during the idle minute")
+
+    equal([await a.incr(s.key), await a.incr(s.key)], ["3", "4"])
+    is_probe = [request in endpoint.probes() for request in endpoint.requests]
+    equal(is_probe, [True, False, False] * 2, "which requests are probes")
 
 
 async def an_hour_ago(request):
@@ -337,19 +342,6 @@ async def test_other_refusals_are_not_retried(s):
 
 
 @for_each_http_client
-async def test_failed_endpoint_is_avoided_for_a_while(s):
-    first, second = await s.endpoint(in_order(NO_LEADER, forward)), await s.endpoint()
-    a = await s.client(first, second)
-    start = time.monotonic()
-    while len(first.attempts) < 2:
-        assert time.monotonic() - start < 30, "the first endpoint is not used again"
-        await a.send("kv_get", key=s.key)
-        await asyncio.sleep(0.1)
-    # A failed endpoint is avoided for 5 s.
-    expect_not_before(first.attempts[1], start, 5)
-
-
-@for_each_http_client
 async def test_single_endpoint_is_retried_with_backoff_until_the_deadline(s):
     endpoint = await s.endpoint(in_order(NO_LEADER))
     a = await s.client(endpoint, timeout_ms=TIMEOUT_MS)
@@ -401,6 +393,26 @@ async def test_delay_beyond_the_deadline_fails_the_call_at_once(s):
 
 
 # Hedging
+
+
+@for_each_http_client
+async def test_hedge_comes_after_the_default_delay_or_a_third_of_the_timeout(s):
+    calls, lateness_seconds_max = 8, 0.08
+    endpoint = await s.endpoint()
+    a = await s.client(endpoint, hedge_delay_ms=None, timeout_ms=None)
+
+    for options, delay_seconds in [({}, 0.3), ({"timeout_ms": 600}, 0.2)]:
+        silences = []
+        for _ in range(calls):
+            endpoint.follow(stay_silent, success(entry(s.key, 1)))
+            start = time.monotonic()
+            if await a.send("kv_get", key=s.key, **options).succeeds():
+                first, hedge, *_ = endpoint.attempts
+                expect_not_before(hedge, start, delay_seconds)
+                silences.append(hedge.at - first.at)
+
+        assert len(silences) > calls / 2, f"with {options}, only {len(silences)} of {calls} calls succeeded"
+        assert min(silences) < delay_seconds + lateness_seconds_max, f"with {options}, the hedges came after {silences}"
 
 
 @for_each_http_client
@@ -545,7 +557,8 @@ async def test_read_with_fill_follows_a_plain_read_and_is_not_hedged(s):
     equal(await a.get(s.key), "value")
 
     equal([attempt for attempt in silent.attempts if "fill" in attempt.query], [], "the fills at the silent node")
-    equal(sum("fill" in attempt.query for attempt in endpoint.attempts), 1, "the number of reads with ?fill=")
+    waits = [attempt.query.get("wait") for attempt in endpoint.attempts if "fill" in attempt.query]
+    equal(waits, [None], "the waits of the reads with ?fill=")
 
 
 @for_each_http_client
@@ -691,23 +704,6 @@ async def test_batch_returns_what_it_has_at_the_deadline(s):
 
 
 # Watches
-
-
-def stream(*events, then=stay_silent):
-    """Returns a script that sends events, each with a type, a cursor and data, and then continues with another."""
-
-    async def script(request):
-        request.writer.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nconnection: close\r\n\r\n")
-        for event in events:
-            send_event(request, *event)
-        await then(request)
-
-    return script
-
-
-def send_event(request, name, cursor, data):
-    cursor_line = f"id: {cursor}\n" if cursor else ""
-    request.writer.write(f"event: {name}\n{cursor_line}data: {json.dumps(data)}\n\n".encode())
 
 
 @for_each_http_client
