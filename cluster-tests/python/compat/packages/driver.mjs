@@ -69,6 +69,7 @@ function createHttpClient() {
     key: config.key_file ? readFileSync(config.key_file) : undefined,
     discovery: config.discovery ?? undefined,
     hedgeDelayMs: config.hedge_delay_ms ?? undefined,
+    maxConnections: config.max_connections ?? undefined,
   });
 }
 
@@ -117,10 +118,11 @@ const operations = {
     return Object.fromEntries(await cache.getOrLoadMany(request.keys, loader, loadOptions(request)));
   },
 
-  invalidate: ({ tags }) => cache.invalidate(tags).then(() => true),
+  invalidate: (request) => cache.invalidate(request.tags, isHttp ? callOptions(request) : undefined).then(() => true),
 
-  async delete({ keys }) {
-    await (isHttp ? Promise.all([keys].flat().map((key) => client.delete(key))) : cache.delete(keys));
+  async delete({ keys, ...request }) {
+    const deleteOne = (key) => client.delete(key, callOptions(request));
+    await (isHttp ? Promise.all([keys].flat().map(deleteOne)) : cache.delete(keys));
     return true;
   },
 
@@ -211,9 +213,14 @@ function encodeResult(result) {
   return "key" in result ? encodeEntry(result) : { version: `${result.version}`, created: result.created };
 }
 
+function callOptions(request) {
+  return { timeoutMs: request.timeout_ms ?? undefined };
+}
+
 /** Returns only the options that the request has, because the client refuses those that a call does not take. */
 function writeOptions(request) {
   const options = {
+    timeoutMs: request.timeout_ms,
     ttlMs: request.ttl_ms,
     keepTtl: request.keep_ttl,
     tags: request.tags,
@@ -249,41 +256,44 @@ function encodeEvent({ type, key, version, value }) {
 }
 
 const httpOperations = {
-  kv_get: ({ key }) => client.get(decodeKey(key)).then(encodeResult),
+  kv_get: (request) => client.get(decodeKey(request.key), callOptions(request)).then(encodeResult),
 
   kv_set: (request) =>
     client.set(decodeKey(request.key), decodeValue(request.value), writeOptions(request)).then(encodeResult),
 
   kv_delete: (request) => client.delete(decodeKey(request.key), writeOptions(request)),
 
-  kv_cas: ({ key, version, value }) =>
-    client.compareAndSwap(decodeKey(key), BigInt(version), decodeValue(value)).then(encodeResult),
+  kv_cas: ({ key, version, value, ...request }) =>
+    client.compareAndSwap(decodeKey(key), BigInt(version), decodeValue(value), callOptions(request)).then(encodeResult),
 
   kv_incr: (request) => client.increment(decodeKey(request.key), writeOptions(request)).then(encodeResult),
 
-  kv_touch: ({ key, ttl_ms }) => client.touch(decodeKey(key), ttl_ms),
+  kv_touch: (request) => client.touch(decodeKey(request.key), request.ttl_ms, callOptions(request)),
 
-  kv_batch: (request) => client.batch(request.operations.map(decodeOperation)).then(encodeResults),
+  kv_batch: (request) =>
+    client.batch(request.operations.map(decodeOperation), callOptions(request)).then(encodeResults),
 
   async kv_txn(request) {
-    const { succeeded, results } = await client.transaction({
+    const transaction = {
       compare: request.compare?.map(decodeComparison),
       then: request.then?.map(decodeOperation),
       else: request.else?.map(decodeOperation),
-    });
+    };
+    const { succeeded, results } = await client.transaction(transaction, callOptions(request));
     return { succeeded, results: encodeResults(results) };
   },
 
-  async kv_scan({ prefix, page_size }) {
+  async kv_scan(request) {
+    const options = { prefix: decodeKey(request.prefix), pageSize: request.page_size ?? undefined };
     const entries = [];
-    for await (const entry of client.scan({ prefix: decodeKey(prefix), pageSize: page_size ?? undefined })) {
+    for await (const entry of client.scan({ ...options, ...callOptions(request) })) {
       entries.push(encodeEntry(entry));
     }
     return entries;
   },
 
-  async watch({ id, prefix }) {
-    watches.set(id, await client.watch({ prefix: decodeKey(prefix) }));
+  async watch({ id, prefix, ...request }) {
+    watches.set(id, await client.watch({ prefix: decodeKey(prefix), ...callOptions(request) }));
     return true;
   },
 
@@ -302,13 +312,15 @@ const httpOperations = {
     return watches.delete(handle);
   },
 
-  invalidate_prefix: ({ prefix }) => client.invalidatePrefix(decodeKey(prefix)).then(() => true),
+  invalidate_prefix: (request) =>
+    client.invalidatePrefix(decodeKey(request.prefix), callOptions(request)).then(() => true),
 
-  voters: ({ group }) => client.voters(group).then(({ leader, voters }) => ({ leader, voters })),
+  voters: (request) =>
+    client.voters(request.group, callOptions(request)).then(({ leader, voters }) => ({ leader, voters })),
 
-  add_voter: ({ group, node }) => client.addVoter(group, node).then(() => true),
+  add_voter: (request) => client.addVoter(request.group, request.node, callOptions(request)).then(() => true),
 
-  remove_voter: ({ group, node }) => client.removeVoter(group, node).then(() => true),
+  remove_voter: (request) => client.removeVoter(request.group, request.node, callOptions(request)).then(() => true),
 
   // The options are an object of the application, so only the client belongs to the package.
   debug_strings: () => [inspect(client, { depth: null, showHidden: true }), JSON.stringify(client), client].join("\n"),

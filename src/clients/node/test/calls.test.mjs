@@ -367,6 +367,16 @@ test("a call sends nothing if its token function fails or hangs", async (t) => {
   assert.equal(node.requests.length, 0);
 });
 
+test("an open watch tries again if its token function fails", async (t) => {
+  const event = (id) => `event: delete\nid: c${id}\ndata: {"key":"k","version":${id}}\n\n`;
+  const node = await serve(t, (response) => response.end(event(1)), (response) => response.write(event(2)));
+  const tokens = ["old", undefined, "new"];
+
+  const watch = await connect(t, [node], { token: () => tokens.shift() }).watch();
+  assert.deepEqual([(await watch.next()).value.version, (await watch.next()).value.version], [1n, 2n]);
+  assert.deepEqual(node.requests.map(({ headers }) => headers.authorization), ["Bearer old", "Bearer new"]);
+});
+
 test("a read sends its consistency and its own timeout", async (t) => {
   const node = await serve(t, refusal(404, "miss"), results(problem(404, "miss")));
   const client = connect(t, [node]);

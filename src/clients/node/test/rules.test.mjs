@@ -13,7 +13,7 @@ const internal = (name) => require(join(dirname(require.resolve("quorate")), nam
 const { parseJson, stringifyJson } = internal("json.js");
 const { Breaker } = internal("breaker.js");
 const { HedgeBudget } = internal("http/budget.js");
-const { Endpoint } = internal("http/endpoint.js");
+const { EndpointUrl } = internal("http/url.js");
 const { slotOf } = internal("http/slot.js");
 const { keyLocation } = internal("http/values.js");
 
@@ -48,12 +48,14 @@ test("a bare host means port 7070, and a URL means the port of its scheme", () =
     "http://node1": "http://node1:80",
     "https://cache.example.com/quorate/": "https://cache.example.com:443/quorate",
   };
-  for (const [text, url] of Object.entries(urls)) assert.equal(new Endpoint(text).url, url);
+  for (const [text, url] of Object.entries(urls)) assert.equal(new EndpointUrl(text).text, url);
 });
 
 test("a bare host means https on port 7070 if TLS is required", () => {
   const urls = { node1: "https://node1:7070", "node1:80": "https://node1:80", "node1:443": "https://node1:443" };
-  for (const [text, url] of Object.entries(urls)) assert.equal(new Endpoint(text, { requiresTls: true }).url, url);
+  for (const [text, url] of Object.entries(urls)) {
+    assert.equal(new EndpointUrl(text, { requiresTls: true }).text, url);
+  }
 });
 
 test("an invalid option is refused without showing a secret", () => {

@@ -1,9 +1,11 @@
 import type { ClientRequest, IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
+import { ignore } from "../errors.js";
 import { parseJson } from "../json.js";
 import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
 import { EventStream } from "./events.js";
+import type { Borrower, Connection } from "./pool.js";
 import { type Body, isSuccess, type Response } from "./response.js";
 import type { AttemptReport } from "./types.js";
 
@@ -16,110 +18,181 @@ const CERTIFICATE_ALERT = /alert.*(certificate|unknown.ca)/i;
  * One HTTP request of a call. It records what the call needs to decide on a retry: whether the request may have been
  * received, and since when the endpoint has been silent.
  */
-export class Attempt {
+export class Attempt implements Borrower {
   /** Rejects if no connection is made, or if the response is lost or malformed. */
   readonly response: Promise<Response>;
   /** Whether the endpoint may have received the request. */
   isSent = false;
   /** Whether the TLS handshake has failed because of a certificate. */
   isCertificateRejected = false;
-  /** The time from which silence counts. It is in the future while the server may be busy with the request. */
-  silentSince: number;
+  /**
+   * The time from which silence counts. It is in the future while the attempt is in the queue, and while the server may
+   * be busy with the request.
+   */
+  silentSince = Infinity;
   /** Why the call has sent this attempt. */
   kind: AttemptReport["kind"] = "first";
-  readonly #sentAt = performance.now();
-  readonly #sentAtWall = Date.now();
+  readonly isExempt: boolean;
+  /** The time for which the server may be silent on purpose. */
+  readonly #extensionMs: number;
+  #sentAt = 0;
+  #sentAtWall = 0;
+  #connection: Connection | undefined;
   #outgoing: ClientRequest | undefined;
+  /** Whether the endpoint counts this attempt among the requests that it owes a response. */
+  #isInFlight = false;
+  #resolve!: (response: Response) => void;
+  #reject!: (error: unknown) => void;
 
   /** `waitMs` is the time for which the server may wait on purpose. */
-  constructor(connections: Connections, readonly endpoint: Endpoint, private readonly request: Request, waitMs = 0) {
-    this.silentSince = this.#sentAt + waitMs + (request.body?.length ?? 0) * UPLOAD_MS_PER_BYTE;
-    this.response = this.#send(connections).then((message) => this.#receive(message));
+  constructor(
+    private readonly connections: Connections,
+    readonly endpoint: Endpoint,
+    private readonly request: Request,
+    waitMs = 0,
+    readonly onQueueChange: () => void = ignore,
+  ) {
+    this.isExempt = request.isExempt === true;
+    this.#extensionMs = waitMs + Math.floor((request.body?.length ?? 0) * UPLOAD_MS_PER_BYTE);
+    this.response = new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+    });
+    endpoint.pool.acquire(this);
   }
 
-  /** Closes the connection, so that a server which is waiting on purpose stops. */
+  /** Whether the attempt is still waiting for a connection. */
+  get isQueued(): boolean {
+    return this.#connection === undefined;
+  }
+
+  start(connection: Connection): void {
+    this.#connection = connection;
+    this.#sentAt = performance.now();
+    this.#sentAtWall = Date.now();
+    this.silentSince = this.#sentAt + this.#extensionMs;
+
+    // A discovered address that has never responded must not count as a failed node of the cluster.
+    this.#isInFlight = this.endpoint.isTrusted;
+    if (this.#isInFlight) this.endpoint.requestStarted(this.#sentAt, this.#extensionMs);
+
+    if (this.request.isBackground) connection.socket.unref();
+    else connection.socket.ref();
+    if (connection.onDialled) connection.onDialled = (error) => (error ? this.#fail(error) : this.#send(connection));
+    else this.#send(connection);
+  }
+
+  /** Closes the connection if the request was sent, so that a server which is waiting on purpose stops. */
   cancel(): void {
-    this.#outgoing?.destroy();
+    this.#endFlight();
+    if (!this.#connection) this.endpoint.pool.leaveQueue(this);
+    else if (this.#connection.onDialled) this.endpoint.pool.abandonDial(this.#connection);
+    else this.#outgoing?.destroy();
   }
 
   report(result: AttemptReport["result"]): AttemptReport {
-    return { endpoint: this.endpoint.url, kind: this.kind, result, durationMs: performance.now() - this.#sentAt };
+    const durationMs = this.isQueued ? 0 : performance.now() - this.#sentAt;
+    return { endpoint: this.endpoint.label, kind: this.kind, result, durationMs };
   }
 
-  #send(connections: Connections): Promise<IncomingMessage> {
-    return new Promise((resolve, reject) => {
-      const outgoing = (this.#outgoing = connections.open(this.endpoint, this.request));
-
-      outgoing.on("socket", (socket) => {
-        if (this.request.isBackground) socket.unref();
-        if (outgoing.reusedSocket) this.isSent = true;
-        else socket.once(this.endpoint.isTls ? "secureConnect" : "connect", () => (this.isSent = true));
-      });
-
-      outgoing.on("error", (error) => {
-        const isRejectedHere = Boolean((outgoing.socket as TLSSocket | null)?.authorizationError);
-        this.isCertificateRejected = isRejectedHere || CERTIFICATE_ALERT.test(error.message);
-        if (this.isCertificateRejected) this.isSent = false;
-        reject(error);
-      });
-
-      outgoing.on("response", resolve).end(this.request.body);
-    });
-  }
-
-  async #receive(message: IncomingMessage): Promise<Response> {
-    const { statusCode: status = 0, headers } = message;
-    const { expects, progressMs } = this.request;
-    this.isSent = true;
-
-    const isStream = status === 200 && progressMs !== undefined;
-    const events = isStream ? await this.#openStream(message, progressMs) : undefined;
-    const body = isStream ? {} : await this.#readBody(message);
-    // A success must have the expected field. For a watch, it must have opened the stream.
-    if (isSuccess({ status, body }) && (expects ? !(expects in body) : progressMs !== undefined && !events)) {
-      throw new Error(`the response with status ${status} is malformed; check that the endpoint is Quorate's HTTP API`);
+  #send({ socket }: Connection): void {
+    try {
+      this.#outgoing = this.connections.open(this.endpoint, this.request, socket);
+    } catch (error) {
+      socket.destroy();
+      return this.#fail(error as Error);
     }
 
-    // A refusal can arrive while the body is still being sent, and the upload would then occupy the connection.
-    if (!events && !this.#outgoing?.writableFinished) this.cancel();
+    this.isSent = true;
+    this.#outgoing.on("error", (error) => this.#fail(error));
+    this.#outgoing.on("response", (message) => this.#receive(message)).end(this.request.body);
+  }
 
-    const time = `${headers["x-quorate-cluster-time-ms"]}`;
-    const clusterTimeMs = /^\d+$/.test(time) ? Number(time) : undefined;
-    const times = { sentAt: this.#sentAt, sentAtWall: this.#sentAtWall, durationMs: performance.now() - this.#sentAt };
-    return { status, headers, body, events, endpoint: this.endpoint, clusterTimeMs, ...times };
+  #fail(error: Error): void {
+    const isRejectedHere = Boolean((this.#connection?.socket as TLSSocket).authorizationError);
+    this.isCertificateRejected = isRejectedHere || CERTIFICATE_ALERT.test(error.message);
+    if (this.isCertificateRejected) this.isSent = false;
+
+    this.#endFlight();
+    this.#reject(error);
+  }
+
+  #endFlight(): void {
+    if (this.#isInFlight) this.endpoint.requestEnded(this.#extensionMs);
+    this.#isInFlight = false;
+  }
+
+  #onBytes(): void {
+    this.silentSince = performance.now();
+    this.endpoint.bytesReceived(this.silentSince);
+  }
+
+  #receive(message: IncomingMessage): void {
+    const { progressMs } = this.request;
+    if (message.statusCode === 200 && progressMs !== undefined) {
+      this.#openStream(message, progressMs).catch(this.#reject);
+      return;
+    }
+
+    const chunks: Buffer[] = [];
+    this.#onBytes();
+    message.on("error", (error) => this.#fail(error));
+    message.on("data", (chunk: Buffer) => {
+      chunks.push(chunk);
+      this.#onBytes();
+    });
+    message.on("end", () => {
+      this.#endFlight();
+      this.#onBytes();
+      this.#finish(message, parseBody(chunks), undefined);
+    });
   }
 
   /**
    * A watch is open when its first event has arrived. If no key changes, that is a `progress` event, which the node
-   * sends every `progressMs`.
+   * sends every `progressMs`. For the endpoint, only the headers count as a response.
    */
-  async #openStream(message: IncomingMessage, progressMs: number): Promise<EventStream> {
+  async #openStream(message: IncomingMessage, progressMs: number): Promise<void> {
+    this.#endFlight();
+    this.#onBytes();
     const onBytes = () => (this.silentSince = performance.now() + progressMs);
     onBytes();
 
     const events = new EventStream(message, onBytes);
     const first = await events.peek();
     if (first.type === "end") throw new Error(`the node has ended the watch: ${first.data.detail}`);
-    return events;
+    this.#finish(message, {}, events);
   }
 
-  #readBody(message: IncomingMessage): Promise<Body> {
-    return new Promise((resolve, reject) => {
-      const chunks: Buffer[] = [];
-      this.silentSince = performance.now();
+  #finish({ statusCode: status = 0, headers }: IncomingMessage, body: Body, events: EventStream | undefined): void {
+    // A success must have the expected field. For a watch, it must have opened the stream.
+    const { expects, progressMs } = this.request;
+    if (isSuccess({ status, body }) && (expects ? !(expects in body) : progressMs !== undefined && !events)) {
+      const advice = "check that the endpoint is Quorate's HTTP API";
+      return this.#reject(new Error(`the response with status ${status} is malformed; ${advice}`));
+    }
 
-      message.on("data", (chunk: Buffer) => {
-        chunks.push(chunk);
-        this.silentSince = performance.now();
-      });
-      message.on("error", reject).on("end", () => resolve(parseBody(chunks)));
+    // A refusal can arrive while the body is still being sent, and the upload would then occupy the connection.
+    if (!events && !this.#outgoing?.writableFinished) this.cancel();
+
+    const time = `${headers["x-quorate-cluster-time-ms"]}`;
+    this.#resolve({
+      status,
+      headers,
+      body,
+      events,
+      endpoint: this.endpoint,
+      clusterTimeMs: /^\d+$/.test(time) ? Number(time) : undefined,
+      sentAt: this.#sentAt,
+      sentAtWall: this.#sentAtWall,
+      durationMs: performance.now() - this.#sentAt,
     });
   }
 }
 
 function parseBody(chunks: Buffer[]): Body {
   try {
-    const body = parseJson(Buffer.concat(chunks).toString());
+    const body = parseJson((chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks)).toString());
     return typeof body === "object" && body !== null ? body : {};
   } catch {
     // `/readyz` and the error pages of proxies are not JSON.

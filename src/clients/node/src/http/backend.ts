@@ -86,12 +86,13 @@ export class HttpBackend implements Backend {
 
   async renewLock({ name, owner, ttlMs, ended }: Claim, fence: bigint, validUntil: number): Promise<bigint | null> {
     const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs, fence }, expects: "fence" };
+    message.isExempt = true;
     const limits = this.dispatcher.limits({ timeoutMs: until(validUntil), signal: ended });
     return (await this.#sendForLock(message, limits, "stale-fence")) ? fence : null;
   }
 
   async releaseLock({ name, owner }: Claim): Promise<boolean> {
-    const message = { ...this.#forLock("DELETE", name), query: { owner }, expects: "released" };
+    const message = { ...this.#forLock("DELETE", name), query: { owner }, expects: "released", isExempt: true };
     return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
   }
 
@@ -142,6 +143,9 @@ export class HttpBackend implements Backend {
   /** Returns false if the fill token is no longer valid, which another attempt of this call may have caused. */
   async #sendWithToken(method: Request["method"], key: string, token: string, body?: Body): Promise<boolean> {
     const message = { ...this.dispatcher.forKey(method, keyBytes(key), { "X-Quorate-Fill": token }), body };
+    // A renewal or a release that waited in the queue could come too late. The fill itself is an ordinary write.
+    message.isExempt = method !== "PUT";
+
     // A request with a fill token needs no idempotency key, so it is sent like a read.
     const reply = await this.dispatcher.read(message, this.dispatcher.limits());
     if (problemType(reply.response) === "version-mismatch") return false;

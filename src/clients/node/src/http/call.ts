@@ -10,8 +10,10 @@ import type { HedgeBudget } from "./budget.js";
 import type { ClusterClock } from "./clock.js";
 import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
+import { checkHealth } from "./health.js";
 import { isStored, isSuccess, outcomeOf, problemType, retryAfterMs } from "./response.js";
 import type { Response, Result } from "./response.js";
+import type { Service } from "./service.js";
 import { requestToken } from "./token.js";
 import type { AttemptReport, ClientOptions } from "./types.js";
 
@@ -20,6 +22,8 @@ export const BACKOFF_FIRST_MS = 20;
 const IN_FLIGHT_MAX = 8;
 /** How often a call that the hedge budget has refused tries again. */
 const BUDGET_POLL_MS = 50;
+/** A short call hedges after a third of its timeout, but not before this time. */
+const EARLY_HEDGE_MIN_MS = 20;
 
 /** The state that the calls of one client share. */
 export interface Shared {
@@ -27,8 +31,6 @@ export interface Shared {
   budget: HedgeBudget;
   /** The estimate of the cluster's replicated clock, which the responses update. */
   clock: ClusterClock;
-  /** The silence after which a call hedges. */
-  hedgeDelayMs: number;
   onAttempt: ClientOptions["onAttempt"];
 }
 
@@ -40,11 +42,19 @@ export interface Limits {
   signal?: AbortSignal | undefined;
 }
 
+/** The endpoints that a call may use. */
+export interface Route {
+  /** In order of preference. Their addresses can change during the call. */
+  services: readonly Service[];
+  /** An endpoint that has just responded, and so comes before the others. */
+  preferred?: Endpoint | undefined;
+  /** Restricts the call to some of the addresses. */
+  allows?: ((endpoint: Endpoint) => boolean) | undefined;
+}
+
 /** What a call sends, where it may send it, and how it may repeat it. */
-export interface Plan extends Limits {
+export interface Plan extends Limits, Route {
   request: Request;
-  /** In order of preference. */
-  endpoints: Endpoint[];
   isWrite?: boolean;
   /** The time for which the server may wait on purpose. */
   waitMs?: number | undefined;
@@ -57,8 +67,8 @@ export interface Plan extends Limits {
   unhedged?: {
     /** When a transient failure is retried. `if-not-applied` requires that no attempt can have taken effect. */
     retries: "always" | "if-not-applied" | "never";
-    /** Returns the one of these endpoints that responds to a probe. */
-    probe?: (endpoints: Endpoint[]) => Promise<Endpoint>;
+    /** Returns the endpoint that responds to a probe. */
+    probe?: (allows: Route["allows"]) => Promise<Endpoint>;
     /** The call fails after this much silence, if that is before its deadline. */
     silenceMaxMs?: number;
   };
@@ -75,17 +85,25 @@ type Visits = { count: number; notBefore: number; isRejected: boolean };
 
 /** Sends the attempts of a call. Rejects with a `QuorateError` if the call ends without a response. */
 export function execute(shared: Shared, plan: Plan): Promise<Reply> {
-  const start = (ready: Plan) =>
-    new Promise<Reply>((resolve, reject) => new Call(shared, ready, resolve, reject).start());
   const { tokenFunction } = shared.connections;
-  if (!tokenFunction || plan.request.isAnonymous) return start(plan);
+  if (!tokenFunction || plan.request.isAnonymous) return new Call(shared, plan).reply;
 
   // All attempts have the same token, because the cluster knows an idempotency key only for one user.
-  return requestToken(tokenFunction, plan).then((token) => start({ ...plan, request: { ...plan.request, token } }));
+  return requestToken(tokenFunction, plan).then((token) => {
+    return new Call(shared, { ...plan, request: { ...plan.request, token } }).reply;
+  });
+}
+
+/** Returns the silence after which a call with these limits hedges. */
+export function hedgeDelayOf({ connections }: Shared, { timeoutMs }: Limits): number {
+  return Math.min(connections.hedgeDelayMs, Math.max(EARLY_HEDGE_MIN_MS, timeoutMs / 3));
 }
 
 /** A state machine. Each event updates the state, and `#advance` then decides what happens next. */
-class Call {
+export class Call {
+  readonly reply: Promise<Reply>;
+  hasEnded = false;
+  readonly #hedgeDelayMs: number;
   readonly #startedAt = performance.now();
   readonly #visits = new Map<Endpoint, Visits>();
   /** Oldest first. */
@@ -111,62 +129,98 @@ class Call {
   #refusal: Response | undefined;
   #networkError: Error | undefined;
 
+  /** Whether an attempt was abandoned while it was waiting for a connection. */
+  #wasQueued = false;
+
   #timer: SilenceTimer | undefined;
-  #unsubscribe: (() => void) | undefined;
-  #hasEnded = false;
+  readonly #wake = () => this.#advance();
+  readonly #unsubscribeFromSignal: () => void;
+  readonly #unsubscribeFromClose: () => void;
+  #resolve!: (reply: Reply) => void;
+  #reject!: (error: unknown) => void;
 
-  constructor(
-    private readonly shared: Shared,
-    private readonly plan: Plan,
-    private readonly resolve: (reply: Reply) => void,
-    private readonly reject: (error: unknown) => void,
-  ) {}
+  constructor(private readonly shared: Shared, private readonly plan: Plan) {
+    this.reply = new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+    });
+    this.#hedgeDelayMs = hedgeDelayOf(shared, plan);
+    this.#unsubscribeFromSignal = onAbort(plan.signal, this.#wake);
+    this.#unsubscribeFromClose = onAbort(shared.connections.closed, this.#wake);
 
-  start(): void {
-    this.shared.budget.callStarted();
-    this.#unsubscribe = onAbort(this.plan.signal, () => this.#advance());
+    shared.budget.callStarted();
     this.#retryAt = this.#startedAt;
     this.#advance();
   }
 
+  /** Reports what the call would fail with if it ended now: its latest refusal, or else an error. */
+  reportFailure(outcome: Outcome | undefined, resolve: (reply: Reply) => void, reject: (error: Error) => void): void {
+    if (this.#refusal) return resolve({ response: this.#refusal, outcome });
+
+    const lookupError = this.plan.services.find(({ host }) => host.error)?.host.error;
+    const details = { outcome, cause: this.#networkError?.cause ?? lookupError };
+    const latest = this.#networkError ?? lookupError;
+    let reason = latest ? `; the latest error was from ${latest.message}` : "";
+    if (this.#wasQueued) reason += `; all ${this.shared.connections.limit} connections were busy (maxConnections)`;
+
+    const elapsedMs = Math.round(performance.now() - this.#startedAt);
+    const wasSent = this.#wasSent || this.#inFlight.some(({ isSent }) => isSent);
+    if (wasSent) reject(new TimeoutError(`no response after ${elapsedMs} ms${reason}`, details));
+    else reject(new ConnectionError(`could not connect to any endpoint in ${elapsedMs} ms${reason}`, details));
+  }
+
   #advance(): void {
-    if (this.#hasEnded) return;
-    this.#timer?.cancel();
+    if (this.hasEnded) return;
+    this.#stopWaiting();
     const { signal, deadline, unhedged } = this.plan;
     const now = performance.now();
 
     if (signal?.aborted) return this.#abort(aborted(signal));
-    if (this.shared.connections.isClosed) return this.#abort(new AbortError("the client is closed"));
+    if (this.shared.connections.closed.aborted) return this.#abort(new AbortError("the client is closed"));
     if (now >= deadline) return this.#fail();
 
-    if (this.#stopAt !== undefined) return this.#failAt(this.#inFlight.length > 0 ? this.#stopAt : now, now);
+    if (this.#stopAt !== undefined) {
+      for (const attempt of this.#inFlight) if (attempt.isQueued) this.#abandon(attempt);
+      return this.#failAt(this.#inFlight.length > 0 ? this.#stopAt : now, now);
+    }
     if (this.#retryAt !== undefined) return this.#retry(this.#retryAt, now);
+    // Without an attempt or a retry, the call is waiting for its probe, which has the same deadline.
+    if (this.#inFlight.length === 0) return;
 
-    const silentSince = Math.max(...this.#inFlight.map((attempt) => attempt.silentSince));
+    let silentSince = -Infinity;
+    for (const attempt of this.#inFlight) {
+      if (attempt.isQueued) return this.#waitInQueue(attempt, now);
+      silentSince = Math.max(silentSince, attempt.silentSince);
+    }
+
     if (unhedged) return this.#failAt(silentSince + (unhedged.silenceMaxMs ?? Infinity), now);
-    if (now < silentSince + this.shared.hedgeDelayMs) return this.#wakeAt(silentSince + this.shared.hedgeDelayMs, now);
+    if (now < silentSince + this.#hedgeDelayMs) return this.#wakeAt(silentSince + this.#hedgeDelayMs, now);
     this.#hedge(now);
   }
 
   /** Sends the first attempt or a retry, or waits until that is allowed. */
   #retry(backoffEnd: number, now: number): void {
-    const candidates = this.#candidates(now);
-    const [endpoint] = candidates;
-    const isRepeat = endpoint !== undefined && this.#visitsTo(endpoint).count > 0;
+    const [endpoint] = this.#candidates(now);
+    if (!endpoint) return this.#waitForEndpoint(now);
 
-    if (!endpoint || (isRepeat && now < backoffEnd)) {
-      const next = endpoint ? backoffEnd : this.#nextAllowedAt();
-      const isHopeless = this.#inFlight.length === 0 && next >= this.plan.deadline;
-      return isHopeless ? this.#fail() : this.#wakeAt(next, now);
+    const isRepeat = this.#visitsTo(endpoint).count > 0;
+    if (isRepeat && now < backoffEnd) {
+      const isHopeless = this.#inFlight.length === 0 && backoffEnd >= this.plan.deadline && !this.#awaitsAddresses();
+      return isHopeless ? this.#fail() : this.#wakeAfterLookup(backoffEnd, now);
     }
+
+    const probe = this.plan.unhedged?.probe;
+    const dialAt = probe ? now : this.#dialAllowedAt(endpoint, now);
+    if (now < dialAt) return this.#wakeAfterLookup(dialAt, now);
 
     if (isRepeat) this.#backoffs++;
     this.#retryAt = undefined;
-    const probe = this.plan.unhedged?.probe;
     if (!probe) return this.#send(endpoint);
 
-    // The probe has the same deadline and signal, so this call needs no timer meanwhile.
-    probe(candidates).then(
+    // A probe without a restriction can be shared with other calls.
+    const allows = (other: Endpoint) => this.#isAllowed(other, performance.now());
+    const isRestricted = [...this.#visits.keys()].some((other) => !allows(other));
+    probe(isRestricted ? allows : undefined).then(
       (responsive) => this.#send(responsive),
       (error) => (this.#attempts > 0 && !(error instanceof AbortError) ? this.#fail() : this.#throw(error)),
     );
@@ -174,7 +228,10 @@ class Call {
 
   #hedge(now: number): void {
     const [endpoint] = this.#candidates(now);
-    if (!endpoint) return this.#wakeAt(this.#nextAllowedAt(), now);
+    if (!endpoint) return this.#waitForEndpoint(now);
+
+    const dialAt = this.#dialAllowedAt(endpoint, now);
+    if (now < dialAt) return this.#wakeAfterLookup(dialAt, now);
 
     const { budget } = this.shared;
     if (!budget.tryHedge()) {
@@ -183,32 +240,112 @@ class Call {
       this.#hasOverdraft = true;
     }
 
-    for (const silent of this.#inFlight) silent.endpoint.avoid();
     this.#hedges++;
     this.#send(endpoint, "hedge");
   }
 
-  /** Returns the endpoints that may get an attempt now, the best one first. */
+  /** Leaves the attempt in its queue, unless its endpoint has failed and there is a better one. */
+  #waitInQueue(attempt: Attempt, now: number): void {
+    const { endpoint } = attempt;
+    const { unhedged } = this.plan;
+    const isUsable = endpoint.isTrusted && !endpoint.pool.isRetired;
+    if (isUsable && !endpoint.isAvoided(now)) return this.#wakeAt(endpoint.avoidedFrom, now);
+
+    // A call that is tied to its endpoint fails, so that its caller can choose another.
+    if (unhedged?.retries === "never") return this.#fail();
+    const better = this.#candidates(now).find((other) => !isUsable || !other.isAvoided(now));
+    if (isUsable && !better) return this.#wakeAt(Infinity, now);
+
+    const dialAt = better && !unhedged ? this.#dialAllowedAt(better, now) : now;
+    if (now < dialAt) return this.#wakeAfterLookup(dialAt, now);
+
+    // The attempt has sent nothing, so it counts neither for the hook nor for the choice of an endpoint.
+    attempt.cancel();
+    this.#remove(attempt);
+    this.#visitsTo(endpoint).count--;
+    this.#attempts--;
+
+    if (better && !unhedged) return this.#send(better, attempt.kind);
+    this.#retryAt = now;
+    this.#advance();
+  }
+
+  /** Waits until a requested wait has ended or a lookup has found an address. Fails if that would be too late. */
+  #waitForEndpoint(now: number): void {
+    let next = Infinity;
+    for (const endpoint of this.#endpoints()) {
+      const { isRejected, notBefore } = this.#visitsTo(endpoint);
+      if (endpoint.isTrusted && !isRejected) next = Math.min(next, notBefore);
+    }
+    for (const { host, clusterId } of this.plan.services) {
+      const needsLookup = host.addresses.length === 0 && clusterId === undefined && !host.lookup;
+      if (needsLookup) next = Math.min(next, host.nextLookupAt);
+    }
+    next = Math.max(next, this.#notBefore);
+
+    const mayFindAddress = this.#notBefore < this.plan.deadline && this.#awaitsAddresses();
+    if (this.#inFlight.length === 0 && next >= this.plan.deadline && !mayFindAddress) this.#fail();
+    else this.#wakeAfterLookup(next, now);
+  }
+
+  /** Returns whether a lookup is in flight for a given name that has no address yet. */
+  #awaitsAddresses(): boolean {
+    return this.plan.services.some(({ host, clusterId }) => {
+      return host.lookup !== undefined && host.addresses.length === 0 && clusterId === undefined;
+    });
+  }
+
+  /** Returns when an attempt may start at the endpoint. A dial to a stale address first waits for a new lookup. */
+  #dialAllowedAt({ pool, service: { host } }: Endpoint, now: number): number {
+    if (pool.hasIdle || !host.isStale(now)) return now;
+    host.refresh(now);
+
+    const wouldQueue = pool.isFull && !this.plan.request.isExempt;
+    return host.lookup && !wouldQueue ? host.lookupStartedAt + this.#hedgeDelayMs : now;
+  }
+
+  /** Starts the lookups and probes that are due, and returns the endpoints that may get an attempt, the best first. */
   #candidates(now: number): Endpoint[] {
+    checkHealth(this.shared.connections, this.plan.services, now);
     if (now < this.#notBefore) return [];
 
-    const allowed = this.#usable().filter((endpoint) => now >= this.#visitsTo(endpoint).notBefore);
-    const load = (endpoint: Endpoint) => this.#inFlight.filter((attempt) => attempt.endpoint === endpoint).length;
+    const { preferred } = this.plan;
+    const allowed = this.#endpoints().filter((endpoint) => this.#isAllowed(endpoint, now));
     return allowed.sort(
       (a, b) =>
-        load(a) - load(b) ||
-        Number(a.isAvoided) - Number(b.isAvoided) ||
-        this.#visitsTo(a).count - this.#visitsTo(b).count,
+        this.#inFlightTo(a) - this.#inFlightTo(b) ||
+        Number(a.isAvoided(now)) - Number(b.isAvoided(now)) ||
+        this.#inFlightToName(a) - this.#inFlightToName(b) ||
+        (this.#visits.get(a)?.count ?? 0) - (this.#visits.get(b)?.count ?? 0) ||
+        Number(b === preferred) - Number(a === preferred),
     );
   }
 
-  /** Returns when the requested waits allow an attempt again, which is never if no endpoint is usable. */
-  #nextAllowedAt(): number {
-    return Math.max(this.#notBefore, Math.min(...this.#usable().map((endpoint) => this.#visitsTo(endpoint).notBefore)));
+  #endpoints(): Endpoint[] {
+    const { services, allows } = this.plan;
+    const endpoints: Endpoint[] = [];
+    for (const service of services) {
+      for (const endpoint of service.endpoints) if (!allows || allows(endpoint)) endpoints.push(endpoint);
+    }
+    return endpoints;
   }
 
-  #usable(): Endpoint[] {
-    return this.plan.endpoints.filter((endpoint) => endpoint.isTrusted && !this.#visitsTo(endpoint).isRejected);
+  #isAllowed(endpoint: Endpoint, now: number): boolean {
+    const visits = this.#visits.get(endpoint);
+    return endpoint.isTrusted && (!visits || (!visits.isRejected && now >= visits.notBefore));
+  }
+
+  #inFlightTo(endpoint: Endpoint): number {
+    let count = 0;
+    for (const attempt of this.#inFlight) if (attempt.endpoint === endpoint) count++;
+    return count;
+  }
+
+  /** Counts the attempts to the endpoint's name and port, because two addresses of one name may be the same node. */
+  #inFlightToName({ service: { url } }: Endpoint): number {
+    let count = 0;
+    for (const { endpoint } of this.#inFlight) if (endpoint.service.url.authority === url.authority) count++;
+    return count;
   }
 
   #visitsTo(endpoint: Endpoint): Visits {
@@ -218,11 +355,11 @@ class Call {
   }
 
   #send(endpoint: Endpoint, kind: AttemptReport["kind"] = this.#attempts === 0 ? "first" : "retry"): void {
-    if (this.#hasEnded) return;
+    if (this.hasEnded) return;
     const oldestHedge = this.#inFlight[1];
     if (oldestHedge && this.#inFlight.length >= IN_FLIGHT_MAX) this.#abandon(oldestHedge);
 
-    const attempt = new Attempt(this.shared.connections, endpoint, this.plan.request, this.plan.waitMs);
+    const attempt = new Attempt(this.shared.connections, endpoint, this.plan.request, this.plan.waitMs, this.#wake);
     attempt.kind = kind;
     this.#inFlight.push(attempt);
     this.#visitsTo(endpoint).count++;
@@ -240,7 +377,7 @@ class Call {
 
   #onNetworkError(attempt: Attempt, error: Error): void {
     this.#abandon(attempt, "failed");
-    this.#networkError = new Error(`${attempt.endpoint.url}: ${error.message || error.name}`, { cause: error });
+    this.#networkError = new Error(`${attempt.endpoint.label}: ${error.message || error.name}`, { cause: error });
     this.#visitsTo(attempt.endpoint).isRejected = attempt.isCertificateRejected;
     attempt.endpoint.disconnected();
     this.#scheduleRetry([], attempt.endpoint);
@@ -249,19 +386,19 @@ class Call {
   #onResponse(attempt: Attempt, response: Response): void {
     this.#report(attempt, response.status);
     const hasOvertaken = this.#inFlight[0] !== attempt;
-    this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
+    this.#remove(attempt);
     this.#wasSent = true;
 
     // A discovered address, which has a `clusterId`, responds with 421 if it belongs to another cluster. Such a
     // response must not set the clock.
     const { endpoint, status } = response;
-    const isForeign = status === 421 && endpoint.clusterId !== undefined;
+    const isForeign = status === 421 && endpoint.service.clusterId !== undefined;
     const mayRetry = isForeign || isTransient(status, problemType(response));
     if (isForeign) endpoint.disconnected();
     else this.shared.clock.observe(response);
 
     if (mayRetry && status >= 500) endpoint.avoid();
-    else if (!isForeign) endpoint.stopAvoiding();
+    else if (!mayRetry) endpoint.restore(performance.now());
 
     const verdict = isForeign ? undefined : this.plan.examine?.(response);
     if (Array.isArray(verdict)) return this.#scheduleRetry(verdict, endpoint);
@@ -274,7 +411,7 @@ class Call {
 
     // Another attempt of a write may still get the response that the cluster has stored under the idempotency key. That
     // response would be the call's result, so a write waits briefly for it.
-    this.#stopAt ??= performance.now() + (this.plan.isWrite ? this.shared.hedgeDelayMs : 0);
+    this.#stopAt ??= performance.now() + (this.plan.isWrite ? this.#hedgeDelayMs : 0);
     this.#advance();
   }
 
@@ -298,9 +435,14 @@ class Call {
   #abandon(attempt: Attempt, result: "failed" | "cancelled" = "cancelled"): void {
     this.#report(attempt, result);
     attempt.cancel();
-    this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
+    this.#remove(attempt);
+    this.#wasQueued ||= attempt.isQueued;
     this.#wasSent ||= attempt.isSent;
     this.#mayBeApplied ||= attempt.isSent;
+  }
+
+  #remove(attempt: Attempt): void {
+    this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
   }
 
   #report(attempt: Attempt, result: AttemptReport["result"]): void {
@@ -312,11 +454,22 @@ class Call {
   }
 
   #wakeAt(time: number, now: number): void {
-    // The first bytes of a response can move an attempt's `silentSince` from the future to the present, which makes a
-    // hedge due earlier. While attempts are in flight, the state is therefore checked once in each hedge delay.
-    const latest = this.#inFlight.length > 0 ? now + this.shared.hedgeDelayMs : Infinity;
-    this.#timer = new SilenceTimer(Math.min(time, latest, this.plan.deadline), () => this.#advance());
+    // Leaving the queue, or the first bytes of a response, can move an attempt's `silentSince` from the future to the
+    // present. While attempts are in flight, the state is therefore checked once in each hedge delay.
+    const latest = this.#inFlight.length > 0 ? now + this.#hedgeDelayMs : Infinity;
+    this.#timer = new SilenceTimer(Math.min(time, latest, this.plan.deadline), this.#wake);
     if (this.plan.request.isBackground) this.#timer.unref();
+  }
+
+  /** Wakes the call at this time, or earlier if a lookup ends. */
+  #wakeAfterLookup(time: number, now: number): void {
+    this.shared.connections.resolver.waiters.add(this.#wake);
+    this.#wakeAt(time, now);
+  }
+
+  #stopWaiting(): void {
+    this.#timer?.cancel();
+    this.shared.connections.resolver.waiters.delete(this.#wake);
   }
 
   #failAt(time: number, now: number): void {
@@ -333,18 +486,11 @@ class Call {
     const outcome = this.#end();
     // A refusal that is stored under the idempotency key is the result of all attempts, so its outcome is the call's.
     const isSettledRefusal = outcome && isStored(response) && !isSuccess(response);
-    this.resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome });
+    this.#resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome });
   }
 
   #fail(): void {
-    const outcome = this.#end();
-    if (this.#refusal) return this.resolve({ response: this.#refusal, outcome });
-
-    const elapsedMs = Math.round(performance.now() - this.#startedAt);
-    const details = { outcome, cause: this.#networkError?.cause };
-    const latest = this.#networkError ? `; the latest error was from ${this.#networkError.message}` : "";
-    if (this.#wasSent) this.reject(new TimeoutError(`no response after ${elapsedMs} ms${latest}`, details));
-    else this.reject(new ConnectionError(`could not connect to any endpoint in ${elapsedMs} ms${latest}`, details));
+    this.reportFailure(this.#end(), this.#resolve, this.#reject);
   }
 
   #abort(error: AbortError): void {
@@ -356,15 +502,16 @@ class Call {
   #throw(error: unknown): void {
     const outcome = this.#end();
     if (error instanceof QuorateError) error.outcome = outcome;
-    this.reject(error);
+    this.#reject(error);
   }
 
   /** Cancels everything that is left. Returns the outcome of all attempts of a write. */
   #end(): Outcome | undefined {
-    if (!this.#hasEnded) this.shared.budget.callEnded();
-    this.#hasEnded = true;
-    this.#timer?.cancel();
-    this.#unsubscribe?.();
+    if (!this.hasEnded) this.shared.budget.callEnded();
+    this.hasEnded = true;
+    this.#stopWaiting();
+    this.#unsubscribeFromSignal();
+    this.#unsubscribeFromClose();
     for (const attempt of this.#inFlight) this.#abandon(attempt);
 
     if (!this.plan.isWrite) return undefined;

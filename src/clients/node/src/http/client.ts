@@ -20,7 +20,7 @@ import type { Voters, Watch, WatchOptions, WriteResult } from "./types.js";
 import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
 import { ResumingWatch } from "./watch.js";
 
-const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key"];
+const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key", "maxConnections"];
 const ATTEMPT_OPTIONS = ["timeoutMs", "hedgeDelayMs", "discovery", "onAttempt"];
 const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, ...ATTEMPT_OPTIONS, ...LOADER_OPTIONS];
 const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl"];
@@ -67,7 +67,10 @@ export class Client extends LoadingCache {
   /** Reads a key. Returns null if it is missing. `T` is the type that the caller knows the value has. */
   async get<T = Value>(key: Key, options: ReadOptions = {}): Promise<Entry<T> | null> {
     const limits = this.#dispatcher.limits(options, ["consistency"]);
-    const message = { ...this.#dispatcher.forKey("GET", keyBytes(key)), query: readQuery(options), expects: "version" };
+    const message = this.#dispatcher.forKey("GET", keyBytes(key));
+    message.query = readQuery(options);
+    message.expects = "version";
+
     const reply = await this.#dispatcher.read(message, limits);
     return problemType(reply.response) === "miss" ? null : (entryOf(bodyOf(reply)) as Entry<T>);
   }

@@ -2,15 +2,19 @@ import { randomBytes } from "node:crypto";
 import { AbortError, QuorateError } from "../errors.js";
 import { stringifyJson } from "../json.js";
 import { abortSignal, callable, flag, integer, record, text } from "../options.js";
+import { throwIfAborted } from "../waiting.js";
 import { HedgeBudget } from "./budget.js";
-import { execute, type Limits, type Plan, type Reply, type Shared } from "./call.js";
+import { execute, type Limits, type Plan, type Reply, type Route, type Shared } from "./call.js";
 import { ClusterClock } from "./clock.js";
 import { Connections, type Request } from "./connections.js";
 import { Discovery } from "./discovery.js";
-import { Endpoint } from "./endpoint.js";
+import type { Endpoint } from "./endpoint.js";
+import { SharedProbe } from "./probe.js";
 import { type Body, isSuccess, problemError, type Response } from "./response.js";
+import { Service } from "./service.js";
 import { secureContext } from "./tls.js";
 import type { CallOptions, ClientOptions } from "./types.js";
+import { EndpointUrl } from "./url.js";
 import { keyLocation, percentEncode } from "./values.js";
 
 /** The cluster refuses a write whose validity (the time for which it may be executed) exceeds ten minutes. */
@@ -23,11 +27,12 @@ const SERVER_TIMEOUT_SHARE = 0.8;
 /** The node's share of the timeout of a call that is never hedged. The rest leaves time to try a second node. */
 export const UNHEDGED_TIMEOUT_SHARE = 0.5;
 
-/** A probe finds a node that responds, and learns the cluster time, which is the cluster's replicated clock. */
-const PROBE: Request = { method: "GET", path: "/readyz", isAnonymous: true };
+const CALL_OPTIONS = ["signal", "timeoutMs"];
 
 /** The request of a call, before it is encoded. */
-export interface Message extends Omit<Request, "body">, Pick<Plan, "waitMs" | "examine"> {
+export interface Message
+  extends Omit<Request, "body" | "isAnonymous" | "token" | "isBackground">,
+    Pick<Plan, "waitMs" | "examine"> {
   query?: Record<string, string | undefined>;
   body?: Body | undefined;
   /** The key whose replicas discovery prefers. */
@@ -50,9 +55,10 @@ export function bodyOf({ response, outcome }: Reply): Body {
 export class Dispatcher {
   readonly namespace: string;
   readonly #timeoutMs: number;
-  readonly #given: Endpoint[];
+  readonly #given: Service[];
   readonly #shared: Shared;
   readonly #discovery: Discovery | undefined;
+  #latestProbe: SharedProbe | undefined;
 
   constructor(options: ClientOptions) {
     const { endpoints = "127.0.0.1:7070", namespace = "default", timeoutMs = 5000, hedgeDelayMs = 300 } = options;
@@ -65,19 +71,21 @@ export class Dispatcher {
       throw new TypeError("invalid endpoints: expected a string, or an array of at least one string");
     }
     const requiresTls = options.ca !== undefined || options.cert !== undefined;
-    this.#given = urls.map((url) => new Endpoint(url, { requiresTls }));
+    const given = urls.map((url) => new EndpointUrl(url, { requiresTls }));
 
     // Loading the CAs now keeps that time out of the first call.
     const context = secureContext(options);
-    if (this.#given.some(({ isTls }) => isTls)) context();
+    if (given.some(({ isTls }) => isTls)) context();
 
-    this.#shared = {
-      connections: new Connections(options.token, context),
-      budget: new HedgeBudget(integer("hedgeDelayMs", hedgeDelayMs, 1)),
-      clock: new ClusterClock(),
-      hedgeDelayMs,
-      onAttempt: options.onAttempt,
-    };
+    const connections = new Connections({
+      token: options.token,
+      secureContext: context,
+      limit: integer("maxConnections", options.maxConnections ?? 64, 1),
+      hedgeDelayMs: integer("hedgeDelayMs", hedgeDelayMs, 1),
+    });
+    const budget = new HedgeBudget(hedgeDelayMs);
+    this.#shared = { connections, budget, clock: new ClusterClock(), onAttempt: options.onAttempt };
+    this.#given = given.map((url) => new Service(url, connections));
     if (flag("discovery", options.discovery ?? false)) {
       this.#discovery = new Discovery(this.#shared, this.#given, timeoutMs);
     }
@@ -88,7 +96,7 @@ export class Dispatcher {
    * besides those of every call.
    */
   limits(options: CallOptions = {}, known: string[] = [], defaultTimeoutMs = this.#timeoutMs): Limits {
-    const { signal, timeoutMs = defaultTimeoutMs } = record(options, [...known, "signal", "timeoutMs"]);
+    const { signal, timeoutMs = defaultTimeoutMs } = record(options, known.concat(CALL_OPTIONS));
     const deadline = performance.now() + integer("timeoutMs", timeoutMs, 1);
     return { deadline, timeoutMs, signal: abortSignal(signal) };
   }
@@ -119,72 +127,85 @@ export class Dispatcher {
   async write(message: Message, limits: Limits): Promise<Reply> {
     const timeoutMs = Math.min(limits.timeoutMs, WRITE_TIMEOUT_MAX_MS);
     const deadline = limits.deadline - (limits.timeoutMs - timeoutMs) + (message.waitMs ?? 0);
-    const plan = { ...this.#plan(message, { ...limits, timeoutMs, deadline }), isWrite: true };
+    const plan = this.#plan(message, { timeoutMs, deadline, signal: limits.signal });
+    plan.isWrite = true;
 
-    const clusterDeadline = this.#shared.clock.at(deadline) ?? (await this.#learnClusterTime(plan));
-    const headers = {
+    let clusterDeadline = this.#shared.clock.at(deadline);
+    if (clusterDeadline === undefined) {
+      // The probe may have passed a silent node that is not avoided yet, and a short call has no time to do that twice.
+      const { clusterTimeMs = 0, sentAt, endpoint } = await this.#probeBeforeWrite(plan);
+      clusterDeadline = Math.ceil(clusterTimeMs + deadline - sentAt);
+      plan.preferred = endpoint;
+    }
+
+    plan.request.headers = {
       ...plan.request.headers,
       "Idempotency-Key": randomBytes(16).toString("hex"),
       "X-Quorate-Valid-Until-Ms": `${clusterDeadline + VALIDITY_MARGIN_MS}`,
     };
-    return execute(this.#shared, { ...plan, request: { ...plan.request, headers } });
+    return execute(this.#shared, plan);
   }
 
   /** Sends a write that has no idempotency key to a node that has just responded to a probe. */
   writeUnhedged(message: Message, limits: Limits, retries: "always" | "if-not-applied"): Promise<Reply> {
-    const probe = async (endpoints: Endpoint[]) => (await this.probe(limits, endpoints)).endpoint;
-    return execute(this.#shared, { ...this.#plan(message, limits), isWrite: true, unhedged: { retries, probe } });
+    const plan = this.#plan(message, limits);
+    const probe = async (allows: Route["allows"]) => (await this.probe({ ...plan, allows })).endpoint;
+    return execute(this.#shared, { ...plan, isWrite: true, unhedged: { retries, probe } });
   }
 
   /** Sends one attempt to one endpoint. */
   readOnce(message: Message, limits: Limits, endpoint: Endpoint, silenceMaxMs: number): Promise<Reply> {
-    const plan = { ...this.#plan(message, limits), endpoints: [endpoint] };
+    const route: Route = { services: [endpoint.service], allows: (other) => other === endpoint };
+    const plan = { ...this.#plan(message, limits), ...route };
     return execute(this.#shared, { ...plan, unhedged: { retries: "never", silenceMaxMs } });
   }
 
   /** Returns the first response of `/readyz` that has the cluster time, whatever its status. */
-  async probe({ deadline, timeoutMs, signal }: Limits, endpoints = this.#endpointsFor(undefined)): Promise<Response> {
-    const examine = (response: Response) => {
-      if (response.clusterTimeMs !== undefined) return true;
-      // The empty list retries a success that lacks the time. A refusal is left to the general rules.
-      return isSuccess(response) ? [] : undefined;
-    };
+  async probe(call: Limits & Partial<Route>): Promise<Response> {
+    throwIfAborted(call.signal);
+    const start = () => new SharedProbe(this.#shared, { ...call, services: call.services ?? this.#servicesFor() });
+    if (call.allows) return start().join(call);
 
-    const plan = { request: PROBE, endpoints, examine, deadline, timeoutMs, signal };
-    const { response } = await execute(this.#shared, plan);
-    if (response.clusterTimeMs === undefined) throw problemError(response, undefined);
-    return response;
+    if (!this.#latestProbe?.suits(call)) this.#latestProbe = start();
+    return this.#latestProbe.join(call);
+  }
+
+  get isClosed(): boolean {
+    return this.#shared.connections.closed.aborted;
   }
 
   close(): void {
     this.#shared.connections.close();
   }
 
-  /** Probes, and returns the cluster time of the write's deadline. */
-  async #learnClusterTime(plan: Plan): Promise<number> {
+  async #probeBeforeWrite(plan: Plan): Promise<Response> {
     try {
-      const { clusterTimeMs = 0, sentAt } = await this.probe(plan, plan.endpoints);
-      return Math.ceil(clusterTimeMs + plan.deadline - sentAt);
+      return await this.probe(plan);
     } catch (error) {
       if (error instanceof QuorateError) error.outcome = error instanceof AbortError ? "unknown" : "not_applied";
       throw error;
     }
   }
 
-  #plan(message: Message, limits: Limits): Plan {
-    const { query, body, key, waitMs, examine, timeoutShare = SERVER_TIMEOUT_SHARE, ...request } = message;
+  /** Copies the fields one by one, because spreading objects of many shapes is a large share of a call's CPU time. */
+  #plan(message: Message, { deadline, timeoutMs, signal }: Limits): Plan {
+    const { method, headers, query, body, expects, progressMs, key, waitMs, examine } = message;
 
-    const serverTimeoutMs = Math.min(SERVER_TIMEOUT_MAX_MS, Math.ceil(limits.timeoutMs * timeoutShare));
-    let path = `${request.path}?timeout=${serverTimeoutMs}ms`;
-    for (const [name, value] of Object.entries({ ...query, wait: waitMs ? `${waitMs}ms` : undefined })) {
+    const serverTimeoutMs = Math.ceil(timeoutMs * (message.timeoutShare ?? SERVER_TIMEOUT_SHARE));
+    let path = `${message.path}?timeout=${Math.min(SERVER_TIMEOUT_MAX_MS, serverTimeoutMs)}ms`;
+    for (const name in query) {
+      const value = query[name];
       if (value !== undefined) path += `&${name}=${percentEncode(value)}`;
     }
+    if (waitMs) path += `&wait=${waitMs}ms`;
 
-    const encoded = { ...request, path, body: body && Buffer.from(stringifyJson(body)) };
-    return { ...limits, request: encoded, endpoints: this.#endpointsFor(key), waitMs, examine };
+    const isExempt = message.isExempt || Boolean(waitMs) || progressMs !== undefined;
+    const encoded = body && Buffer.from(stringifyJson(body));
+    const request = { method, path, headers, body: encoded, expects, progressMs, isExempt };
+    return { deadline, timeoutMs, signal, request, services: this.#servicesFor(key), waitMs, examine };
   }
 
-  #endpointsFor(key: Buffer | undefined): Endpoint[] {
-    return this.#discovery?.endpointsFor(key) ?? this.#given;
+  #servicesFor(key?: Buffer): Service[] {
+    return this.#discovery?.servicesFor(key) ?? this.#given;
   }
 }

@@ -7,6 +7,9 @@ import type { Plan } from "./call.js";
 
 export type TokenFunction = () => Awaitable<string>;
 
+/** The application's token function has failed. */
+export class TokenError extends QuorateError {}
+
 export function checkToken(token: string): string {
   if (typeof token === "string" && /^[!-~]+( +[!-~]+)*$/.test(token)) return token;
   throw new TypeError("invalid token: expected a string of printable ASCII; remove a line break at its end");
@@ -20,7 +23,7 @@ export async function requestToken(tokenFunction: TokenFunction, plan: Plan): Pr
     timer = new SilenceTimer(plan.deadline, expire);
     if (plan.request.isBackground) timer.unref();
 
-    const fail = (cause: unknown) => reject(new QuorateError("the token function has failed", { cause }));
+    const fail = (cause: unknown) => reject(new TokenError("the token function has failed", { cause }));
     Promise.resolve().then(tokenFunction).then(checkToken).then(resolve, fail);
   });
 

@@ -34,8 +34,16 @@ export interface ClientOptions extends LoaderOptions {
   key?: string | Uint8Array | undefined;
   /** The time for a call, with all its attempts. A write uses at most 9 minutes of it. Default: 5 s. */
   timeoutMs?: number | undefined;
-  /** The silence after which a call sends another attempt. Raise it for round trips above 100 ms. Default: 300 ms. */
+  /**
+   * The silence after which a call sends another attempt, and after which an endpoint is avoided. A short call hedges
+   * after a third of its timeout. Raise it for round trips above 100 ms. Default: 300 ms.
+   */
   hedgeDelayMs?: number | undefined;
+  /**
+   * The most connections to one endpoint. Further attempts queue. Watches, requests that wait on purpose, probes,
+   * renewals and releases do not count. Default: 64.
+   */
+  maxConnections?: number | undefined;
   /** Whether to learn the cluster's other nodes, and to send each call to a replica of its key. Default: false. */
   discovery?: boolean | undefined;
   /** Called when an attempt has ended. The client does not wait for its result, and ignores its errors. */
@@ -44,7 +52,7 @@ export interface ClientOptions extends LoaderOptions {
 
 /** One HTTP request of a call, or of the probe that prepares a call. */
 export interface AttemptReport {
-  /** The URL of the endpoint. */
+  /** The URL of the endpoint. If it has a host name, the address follows: `http://node1:7070 (10.0.0.1)`. */
   endpoint: string;
   /** A retry follows a failure, and a hedge is sent while the earlier attempts are silent. */
   kind: "first" | "retry" | "hedge";

@@ -1,8 +1,10 @@
+import { AbortError } from "../errors.js";
 import { aborted, backoff, onAbort, throwIfAborted } from "../waiting.js";
 import { BACKOFF_FIRST_MS, type Limits } from "./call.js";
 import { bodyOf, type Dispatcher, type Message } from "./dispatcher.js";
 import type { Endpoint } from "./endpoint.js";
 import type { EventStream, ServerEvent } from "./events.js";
+import { TokenError } from "./token.js";
 import type { Watch, WatchEvent } from "./types.js";
 import { keyOf, valueOf } from "./values.js";
 
@@ -91,8 +93,7 @@ export class ResumingWatch implements Watch {
 
         this.#stream.events.close();
         if (performance.now() - startedAt > LAG_MAX_MS) attempt = 0;
-        await backoff({ deadline: Infinity, attempt }, BACKOFF_FIRST_MS);
-        await this.#connect(Infinity);
+        await this.#reconnect(attempt);
       }
     } catch (error) {
       if (!closed.aborted) throw error;
@@ -100,6 +101,19 @@ export class ResumingWatch implements Watch {
       this.close();
     }
     throwIfAborted(this.#limits.signal);
+  }
+
+  /** A call retries its own transient failures, but not those of the token function. */
+  async #reconnect(firstAttempt: number): Promise<void> {
+    for (let attempt = firstAttempt; ; attempt++) {
+      await backoff({ deadline: Infinity, attempt }, BACKOFF_FIRST_MS);
+      try {
+        return await this.#connect(Infinity);
+      } catch (error) {
+        if (!(error instanceof TokenError)) throw error;
+        if (this.#dispatcher.isClosed) throw new AbortError("the client is closed");
+      }
+    }
   }
 
   /** Yields the changes of one stream, until it breaks, ends or lags. */
