@@ -22,8 +22,9 @@ PORT = 7070
 ADDRESSES = ["127.0.0.16", "127.0.0.17", "127.0.0.18", "127.0.0.19"]
 UNSHARE = ["unshare", "--net", "--mount", *(["--map-root-user"] if os.geteuid() else [])]
 ETC = {
-    # The resolver never repeats a query, so each query for an IPv4 address is one lookup of the client.
-    "resolv.conf": "nameserver 127.0.0.1\nsearch .\noptions attempts:1 timeout:30\n",
+    # The resolver never repeats a query, so each query for an IPv4 address is one lookup of the client. After
+    # an unknown name, it tries the search domain, which must not be the root, or it would query the same name again.
+    "resolv.conf": "nameserver 127.0.0.1\nsearch invalid\noptions attempts:1 timeout:30\n",
     "nsswitch.conf": "hosts: files dns\n",
 }
 
