@@ -112,7 +112,7 @@ impl Client {
             let latest = match parse(operations, &received, &endpoint) {
                 Ok(latest) => latest,
                 Err(error) => {
-                    call.retry_lost(&endpoint, format!("invalid response: {error}"));
+                    call.retry_lost(format!("invalid response: {error}"));
                     continue;
                 }
             };

@@ -1,35 +1,37 @@
-//! The client's transport: HTTP over a shared connection pool.
+//! The client's transport: the traits that a custom one implements, and HTTP/1.1 over TCP or TLS.
 
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use std::{fmt, io};
+use std::{fmt, io, thread};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response, Uri};
-use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
-use hyper_util::client::legacy;
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tower::timeout::Timeout;
-use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt};
 
+use crate::pool::{Connection, Pool, PoolAccess};
 use crate::tls::{system_roots, trusting};
 
 /// How long a node may take to accept a connection, with the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an idle connection stays in the pool. The nodes' own idle timeout is longer.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The streaming body of a response.
 pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
-/// Connects to the host of a URI.
-type NodeConnector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, tower::BoxError>;
-type Pool = legacy::Client<NodeConnector, Full<Bytes>>;
 
 /// A transport error: no response was received.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,15 +51,43 @@ pub enum PeerError {
 pub trait PeerClient: fmt::Debug + Send + Sync {
     /// Sends a request to the node in its URI, without retries. The caller applies the timeout.
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>>;
+
+    /// Returns the resolver of host names. Without one, which is the default, each URL is one endpoint. A
+    /// transport that wraps [`HttpPeers`] returns that one's resolver, and keeps the extensions of requests.
+    fn resolver(&self) -> Option<&dyn Resolver> {
+        None
+    }
 }
 
-/// Sends requests over HTTP/1.1, and over TLS for `https`. Clones share their connections.
+/// Finds the addresses of host names.
+pub trait Resolver {
+    /// Starts a lookup, which returns the addresses in order of preference. This method must not block.
+    fn look_up(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
+}
+
+/// Sends requests over HTTP/1.1, and over TLS for `https`.
 #[derive(Clone)]
 pub struct HttpPeers {
-    tls: Option<Arc<ClientConfig>>,
-    unencrypted: Pool,
-    /// The pool for `https`. It is created on first use, because reading the system's CAs takes milliseconds.
-    encrypted: Arc<OnceLock<Pool>>,
+    /// The configuration for `https`. The default is created on first use, because reading the system's CAs
+    /// takes milliseconds.
+    tls: Arc<OnceLock<Arc<ClientConfig>>>,
+    /// The connections for requests that do not come from a client, by scheme and authority. A client has
+    /// its own pool for each endpoint.
+    pools: Arc<Mutex<BTreeMap<String, Arc<Pool>>>>,
+}
+
+/// A connection that a request is using. Dropping it returns it to its pool if it is reusable.
+struct InUse {
+    connection: Option<Connection>,
+    access: PoolAccess,
+    /// Whether the connection has no unfinished request.
+    is_reusable: bool,
+}
+
+/// The body of a response, which holds its connection until its end.
+struct PooledBody {
+    body: Incoming,
+    in_use: Option<InUse>,
 }
 
 impl fmt::Debug for HttpPeers {
@@ -67,51 +97,199 @@ impl fmt::Debug for HttpPeers {
 }
 
 impl HttpPeers {
-    /// Creates a transport with an empty connection pool. Without `tls`, it trusts the system's CAs.
+    /// Creates a transport without connections. Without `tls`, it trusts the system's CAs.
     pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
-        // The connector requires a TLS configuration, but this pool never uses it.
-        let unencrypted = new_pool(Arc::new(trusting(RootCertStore::empty()).with_no_client_auth()));
-        Self { tls, unencrypted, encrypted: Arc::default() }
+        Self { tls: Arc::new(tls.map(OnceLock::from).unwrap_or_default()), pools: Arc::default() }
     }
 
-    fn pool_for(&self, uri: &Uri) -> &Pool {
-        if uri.scheme_str() != Some("https") {
-            return &self.unencrypted;
+    async fn exchange(&self, mut request: Request<Bytes>) -> Result<Response<ResponseBody>, PeerError> {
+        let access = request.extensions_mut().remove().unwrap_or_else(|| self.unlimited_pool(request.uri()));
+        let uri = move_host_to_header(&mut request)?;
+        let mut request = request.map(Full::new);
+
+        loop {
+            let idle = access.pool.take_idle();
+            let is_reused = idle.is_some();
+            let mut in_use = match idle {
+                Some(idle) => InUse { connection: Some(idle), access: access.clone(), is_reusable: true },
+                None => self.dial(&uri, access.clone()).await?,
+            };
+
+            // The node may have closed an idle connection. Another one is tried only if no byte was sent.
+            in_use.is_reusable = false;
+            let connection = in_use.connection.as_mut().expect("only `drop` takes the connection");
+            let error = match connection.ready().await {
+                Err(error) => error,
+                Ok(()) => match connection.try_send_request(request).await {
+                    Ok(response) => return Ok(response.map(|body| PooledBody::boxed(body, in_use))),
+                    Err(mut error) => match error.take_message() {
+                        Some(unsent) => {
+                            request = unsent;
+                            error.into_error()
+                        }
+                        None => return Err(PeerError::NoResponse(root_cause(&error.into_error()))),
+                    },
+                },
+            };
+            if !is_reused {
+                return Err(PeerError::NoResponse(root_cause(&error)));
+            }
         }
-        let system = || Arc::new(trusting(system_roots()).with_no_client_auth());
-        self.encrypted.get_or_init(|| new_pool(self.tls.clone().unwrap_or_else(system)))
     }
-}
 
-fn new_pool(tls: Arc<ClientConfig>) -> Pool {
-    let mut tcp = HttpConnector::new();
+    fn unlimited_pool(&self, uri: &Uri) -> PoolAccess {
+        let origin = format!("{:?} {:?}", uri.scheme(), uri.authority());
+        let mut pools = self.pools.lock();
+        pools.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.has_idle());
 
-    // Let `https` URIs pass, because the connector around this one adds TLS.
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    let connector = NodeConnector::new(Timeout::new(HttpsConnector::from((tcp, tls)), CONNECT_TIMEOUT));
+        let pool = pools.entry(origin).or_insert_with(|| Pool::new(None, usize::MAX));
+        PoolAccess { pool: pool.clone(), permit: None }
+    }
 
-    legacy::Client::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(IDLE_TIMEOUT)
-        .retry_canceled_requests(false)
-        .build(connector)
+    /// Opens a connection. A task of its own does that, so that the connection still joins the pool if the
+    /// call ends first. Otherwise, calls that are shorter than a dial would never get a connection.
+    async fn dial(&self, uri: &Uri, access: PoolAccess) -> Result<InUse, PeerError> {
+        let tls = if uri.scheme_str() == Some("https") {
+            self.tls.get_or_init(|| Arc::new(trusting(system_roots()).with_no_client_auth())).clone()
+        } else {
+            // The connector requires a TLS configuration, but does not use it for this scheme.
+            Arc::new(trusting(RootCertStore::empty()).with_no_client_auth())
+        };
+
+        let uri = uri.clone();
+        let dial = tokio::spawn(async move {
+            let connection = connect(uri, access.pool.address, tls).await?;
+            Ok::<_, BoxError>(InUse { connection: Some(connection), access, is_reusable: true })
+        });
+        match dial.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(in_use) => Ok(in_use),
+            Err(error) if is_untrusted(&*error) => Err(PeerError::Untrusted(root_cause(&*error))),
+            Err(error) => Err(PeerError::Unreachable(root_cause(&*error))),
+        }
+    }
 }
 
 impl PeerClient for HttpPeers {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
-        let response = self.pool_for(request.uri()).request(request.map(Full::new));
-        Box::pin(async {
-            match response.await {
-                Ok(response) => Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync())),
-                Err(error) if error.is_connect() && is_untrusted(&error) => {
-                    Err(PeerError::Untrusted(root_cause(&error)))
-                }
-                Err(error) if error.is_connect() => Err(PeerError::Unreachable(root_cause(&error))),
-                Err(error) => Err(PeerError::NoResponse(root_cause(&error))),
-            }
+        Box::pin(self.exchange(request))
+    }
+
+    fn resolver(&self) -> Option<&dyn Resolver> {
+        Some(self)
+    }
+}
+
+impl Resolver for HttpPeers {
+    fn look_up(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        let host = host.to_owned();
+        Box::pin(async move {
+            // The system's resolver blocks. It gets a thread of its own, because a runtime that shuts down
+            // waits for its blocking tasks.
+            let (sender, receiver) = oneshot::channel();
+            thread::Builder::new()
+                .name("quorate-lookup".to_owned())
+                .spawn(move || drop(sender.send((host, 0).to_socket_addrs())))?;
+
+            let addresses = receiver.await.map_err(io::Error::other)??;
+            Ok(addresses.map(|address| address.ip()).collect())
         })
     }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        if self.is_reusable
+            && let Some(connection) = self.connection.take()
+        {
+            self.access.give_back(connection);
+        }
+    }
+}
+
+impl PooledBody {
+    fn boxed(body: Incoming, in_use: InUse) -> ResponseBody {
+        let mut pooled = Self { body, in_use: Some(in_use) };
+        if pooled.body.is_end_stream() {
+            pooled.release();
+        }
+        pooled.boxed_unsync()
+    }
+
+    fn release(&mut self) {
+        if let Some(mut in_use) = self.in_use.take() {
+            in_use.is_reusable = true;
+        }
+    }
+}
+
+impl Body for PooledBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        match &frame {
+            Some(Err(_)) => self.in_use = None,
+            Some(Ok(_)) if !self.body.is_end_stream() => {}
+            _ => self.release(),
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Connects to `address`, or else to the host of the URI. The certificate is always checked against that host.
+async fn connect(uri: Uri, address: Option<IpAddr>, tls: Arc<ClientConfig>) -> Result<Connection, BoxError> {
+    let target = match address {
+        Some(address) => {
+            let port = uri.port_u16().unwrap_or(default_port(&uri));
+            format!("http://{}", SocketAddr::new(address, port)).parse()?
+        }
+        None => uri.clone(),
+    };
+
+    // Let `https` URIs pass, because the connector around this one adds TLS.
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    let connector = HttpsConnector::from((tcp.map_request(move |_: Uri| Uri::clone(&target)), tls));
+    let dial: BoxFuture<'_, _> = Box::pin(Timeout::new(connector, CONNECT_TIMEOUT).oneshot(uri));
+
+    // The task ends when the connection is dropped or closed. Its error reaches the request in flight.
+    let (connection, driver) = http1::handshake(dial.await?).await?;
+    tokio::spawn(driver);
+    Ok(connection)
+}
+
+/// Gives a request the form that HTTP/1.1 sends to a server, and returns its original URI.
+fn move_host_to_header(request: &mut Request<Bytes>) -> Result<Uri, PeerError> {
+    let path = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    let uri = std::mem::replace(request.uri_mut(), path);
+
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    let host = match uri.port_u16() {
+        Some(port) if port != default_port(&uri) => authority.rsplit('@').next(),
+        _ => uri.host(),
+    };
+    let host = host.and_then(|host| HeaderValue::from_str(host).ok());
+    let host = host.ok_or_else(|| PeerError::Unreachable("the URL has no host".to_owned()))?;
+
+    request.headers_mut().entry(HOST).or_insert(host);
+    Ok(uri)
+}
+
+fn default_port(uri: &Uri) -> u16 {
+    if uri.scheme_str() == Some("https") { 443 } else { 80 }
 }
 
 fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -128,5 +306,81 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(cause) => root_cause(cause),
         None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::future::join_all;
+    use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::{Client, ClientOptions};
+
+    /// Starts a server whose values are the `Host` of the request. Returns its port, and the number of
+    /// connections that it has accepted.
+    async fn serve() -> (u16, Arc<AtomicUsize>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, accepted) = (listener.local_addr().unwrap().port(), Arc::new(AtomicUsize::new(0)));
+        let respond = async |request: Request<Incoming>| {
+            let body = format!(r#"{{"version":1,"value":{:?}}}"#, request.headers()[HOST]);
+            io::Result::Ok(Response::new(Full::new(Bytes::from(body))))
+        };
+
+        let count = accepted.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                count.fetch_add(1, Ordering::Relaxed);
+                let server = hyper::server::conn::http1::Builder::new();
+                tokio::spawn(server.serve_connection(TokioIo::new(stream), service_fn(respond)));
+            }
+        });
+        (port, accepted)
+    }
+
+    #[tokio::test]
+    async fn burst_opens_no_more_connections_than_the_limit_and_sends_the_name() {
+        let (port, accepted) = serve().await;
+        let (host, minute) = (format!("localhost:{port}"), Duration::from_secs(60));
+        let endpoints = vec![host.clone()];
+        let options = ClientOptions {
+            endpoints,
+            max_connections: 3,
+            timeout: 3 * minute,
+            hedge_delay: minute,
+            ..Default::default()
+        };
+        let client = Client::new(options).unwrap();
+
+        for entry in join_all((0..200).map(|_| client.get("k"))).await {
+            assert_eq!(entry.unwrap().unwrap().value.text(), Some(host.as_str()));
+        }
+        assert!(accepted.load(Ordering::Relaxed) <= 3, "{accepted:?}");
+    }
+
+    #[tokio::test]
+    async fn uncounted_connection_is_kept_only_within_the_limit() {
+        let (port, accepted) = serve().await;
+        let (peers, pool) = (HttpPeers::new(None), Pool::new(None, 1));
+        let send_twice = async || {
+            for _ in 0..2 {
+                let access = PoolAccess { pool: pool.clone(), permit: None };
+                let request = Request::get(format!("http://127.0.0.1:{port}/")).extension(access);
+                peers.send(request.body(Bytes::new()).unwrap()).await.unwrap().collect().await.unwrap();
+            }
+            accepted.swap(0, Ordering::Relaxed)
+        };
+
+        let permit = pool.try_acquire();
+        assert_eq!(send_twice().await, 2);
+        drop(permit);
+        assert_eq!(send_twice().await, 1);
+
+        pool.close();
+        assert!(!pool.has_idle());
     }
 }

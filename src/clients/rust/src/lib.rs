@@ -55,6 +55,7 @@ mod mirror;
 mod near_cache;
 mod operation;
 mod options;
+mod pool;
 mod problem_type;
 mod request;
 mod routing;
@@ -78,7 +79,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
-use self::call::{AttemptHook, ClusterClock, HedgeBudget};
+use self::call::{AttemptHook, ClusterClock, HedgeBudget, SharedProbes};
 pub use self::call::{AttemptKind, AttemptReport, AttemptResult};
 pub use self::endpoint::{
     ENDPOINT_DEFAULT, EndpointError, HOST_DEFAULT, TlsPolicy, parse as parse_endpoint,
@@ -86,7 +87,7 @@ pub use self::endpoint::{
 };
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
-pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
+pub use self::http_transport::{HttpPeers, PeerClient, PeerError, Resolver, ResponseBody};
 pub use self::keys::Consistency;
 pub use self::lock_guard::{LockError, LockGuard};
 pub use self::locks::OwnedLock;
@@ -157,6 +158,7 @@ struct Shared {
     clock: ClusterClock,
     /// The limit on hedges.
     budget: HedgeBudget,
+    probes: SharedProbes,
 }
 
 impl Client {
@@ -173,8 +175,8 @@ impl Client {
     ///
     /// # Errors
     /// If an address is malformed, no address is given, the token contains invalid characters, the CA file
-    /// cannot be used, an address has `http://` although `ca_file` or `tls` is set, or the timeout or the
-    /// hedge delay is zero.
+    /// cannot be used, an address has `http://` although `ca_file` or `tls` is set, or the timeout, the
+    /// hedge delay or the connection limit is zero.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let invalid = |detail: &str| Err(ClientError::Invalid(detail.to_owned()));
         let has_tls = options.ca_file.is_some() || options.tls.is_some();
@@ -187,6 +189,11 @@ impl Client {
         }
         if options.timeout.is_zero() || options.hedge_delay.is_zero() {
             return invalid("`timeout` and `hedge_delay` must be greater than zero");
+        }
+        if options.max_connections == 0 {
+            return invalid(
+                "`max_connections` is 0, but must be at least 1; raise it, or keep the default of 64",
+            );
         }
 
         let tls = match (&options.ca_file, &options.tls) {
@@ -205,12 +212,13 @@ impl Client {
     }
 
     fn assemble(endpoints: Vec<String>, peers: Arc<dyn PeerClient>, options: &ClientOptions) -> Self {
-        let endpoints = Endpoints::new(endpoints);
+        let endpoints = Endpoints::new(endpoints, &*peers, options.max_connections);
         Self {
             shared: Arc::new(Shared {
                 endpoints,
                 clock: ClusterClock::default(),
                 budget: HedgeBudget::default(),
+                probes: SharedProbes::default(),
             }),
             peers,
             token: Token::Fixed(None),
@@ -242,6 +250,11 @@ impl Client {
     /// This suits interactive tools, whose user may have mistyped the address.
     pub fn fail_fast(self) -> Self {
         Self { fails_fast: true, ..self }
+    }
+
+    /// Returns a client for requests that no call waits for, which the attempt hook does not report.
+    fn for_background(&self) -> Self {
+        Self { on_attempt: None, ..self.clone() }
     }
 
     /// Returns a client for the keys of another namespace.

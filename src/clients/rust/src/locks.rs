@@ -73,7 +73,7 @@ impl Client {
     /// As for [`Self::put`], and [`ProblemType::StaleFence`] if the lock was lost.
     pub async fn renew_lock(&self, lock: &OwnedLock, ttl: Duration) -> Result<OwnedLock, ClientError> {
         let body = json!({ "owner": lock.owner, "ttl_ms": millis(ttl), "fence": lock.fence });
-        self.call_json(&self.lock_request(Method::PUT, &lock.name, "").json(&body)).await
+        self.call_json(&self.lock_request(Method::PUT, &lock.name, "").json(&body).unqueued()).await
     }
 
     /// Releases a lock. Returns whether the owner still held it.
@@ -92,7 +92,7 @@ impl Client {
 
         let request =
             self.lock_request(Method::DELETE, name, &format!("?owner={}", encode(owner.as_bytes())));
-        Ok(self.call_json::<ReleaseResponse>(&request).await?.released)
+        Ok(self.call_json::<ReleaseResponse>(&request.unqueued()).await?.released)
     }
 
     fn lock_request(&self, method: Method, name: &str, query: &str) -> ApiRequest {

@@ -30,6 +30,9 @@ pub struct ClientOptions {
     /// ones to fail. The default is 300 ms. Raise it if the round trip to the cluster is longer than 100
     /// ms.
     pub hedge_delay: Duration,
+    /// The most connections to one endpoint, which is one address of a node. Further attempts queue. Watches,
+    /// waits for locks and keys, renewals, releases and probes neither count nor queue. The default is 64.
+    pub max_connections: usize,
     /// Whether to learn the other nodes from the cluster, and to send each call to a replica of its key. By
     /// default, only `endpoints` are used.
     pub discovery: bool,
@@ -45,6 +48,7 @@ impl Default for ClientOptions {
             timeout: Duration::from_secs(5),
             membership_timeout: Duration::from_secs(60),
             hedge_delay: Duration::from_millis(300),
+            max_connections: 64,
             discovery: false,
         }
     }
@@ -60,6 +64,7 @@ impl fmt::Debug for ClientOptions {
             .field("timeout", &self.timeout)
             .field("membership_timeout", &self.membership_timeout)
             .field("hedge_delay", &self.hedge_delay)
+            .field("max_connections", &self.max_connections)
             .field("discovery", &self.discovery)
             .finish()
     }

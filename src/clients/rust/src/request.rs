@@ -1,6 +1,7 @@
 //! Requests to the HTTP API, and its successful responses.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -10,6 +11,7 @@ use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::{Method, Request};
 use serde::de::DeserializeOwned;
 
+use crate::routing::Endpoint;
 use crate::{ClientError, encode, headers, millis};
 
 /// The longest key that is sent in the path.
@@ -27,8 +29,9 @@ pub(crate) enum Delivery {
     /// The request is retried until the deadline. It is also *hedged*: if its attempts are silent for too
     /// long, another is sent without waiting for them to fail.
     Hedged,
-    /// The request is sent once, to this endpoint, which has `node_timeout` to serve it.
-    Pinned { endpoint: String, node_timeout: Duration },
+    /// The request is sent once, to this endpoint, which has `node_timeout` to serve it. The client waits
+    /// for the response for `response_timeout` after it has left the queue, and at most until the deadline.
+    Pinned { endpoint: Arc<Endpoint>, node_timeout: Duration, response_timeout: Duration },
 }
 
 /// One request to the HTTP API, for the routes that [`Client`](crate::Client) has no method for.
@@ -52,6 +55,8 @@ pub struct ApiRequest {
     pub(crate) delivery: Delivery,
     /// Whether the request repeats one that has failed, so that the attempt hook reports it as a retry.
     pub(crate) is_retry: bool,
+    /// Whether the request counts towards the connection limit, and so may have to queue.
+    pub(crate) is_queued: bool,
 }
 
 impl ApiRequest {
@@ -70,6 +75,7 @@ impl ApiRequest {
             wait: Duration::ZERO,
             delivery: Delivery::OnePass,
             is_retry: false,
+            is_queued: true,
         }
     }
 
@@ -144,7 +150,13 @@ impl ApiRequest {
         if wait.is_zero() {
             return self;
         }
-        Self { path: with_parameter(&self.path, "wait", wait), wait, ..self }
+        let path = with_parameter(&self.path, "wait", wait);
+        Self { path, wait, ..self.unqueued() }
+    }
+
+    /// Exempts the request from the connection limit, because it is urgent or holds its connection for long.
+    pub(crate) fn unqueued(self) -> Self {
+        Self { is_queued: false, ..self }
     }
 
     pub(crate) fn is_repeatable(&self) -> bool {

@@ -167,7 +167,7 @@ impl Client {
             let (body, response) = call.next_json::<TransactionResponse>().await?;
             match body.parse(transaction, &response.endpoint) {
                 Ok(result) => return Ok(result),
-                Err(error) => call.retry_lost(&response.endpoint, format!("invalid response: {error}")),
+                Err(error) => call.retry_lost(format!("invalid response: {error}")),
             }
         }
     }

@@ -7,6 +7,7 @@
 //! requests.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -18,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::entry::{ReceivedEntry, decode_key};
+use crate::routing::Endpoint;
 use crate::{
     ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, after, encode, headers,
 };
@@ -175,7 +177,7 @@ pub struct ChangeStream {
 
 #[derive(Debug)]
 struct EventConnection {
-    endpoint: String,
+    endpoint: Arc<Endpoint>,
     body: ResponseBody,
     received: BytesMut,
     /// The length of the prefix of `received` that contains no event terminator. A long event arrives in many
@@ -385,13 +387,13 @@ impl ChangeStream {
         }
     }
 
-    /// Closes the connection. Unless the stream has reached its planned end, the endpoint is *avoided*: for
-    /// a few seconds it is the client's last choice.
+    /// Closes the connection. Unless the stream has reached its planned end, the endpoint is *avoided*: it
+    /// is the client's last choice until it responds again.
     fn abandon_connection(&mut self) {
         if let Some(connection) = self.connection.take()
             && Instant::now() < connection.ends_at
         {
-            self.client.shared.endpoints.avoid(&connection.endpoint);
+            connection.endpoint.avoid();
         }
     }
 
@@ -408,9 +410,9 @@ impl ChangeStream {
                 return Ok(());
             }
 
-            let endpoint = connection.endpoint;
-            self.client.shared.endpoints.avoid(&endpoint);
+            connection.endpoint.avoid();
             if Instant::now() >= deadline {
+                let endpoint = connection.endpoint.url.to_string();
                 let detail = "the watch ended or was silent before its first event".to_owned();
                 return Err(ClientError::NoResponse { endpoint, detail, is_write: false });
             }
@@ -461,7 +463,7 @@ async fn read_large_entry(client: &Client, key: &[u8]) -> Result<ApiResponse, Cl
 }
 
 impl EventConnection {
-    fn new(endpoint: String, body: ResponseBody, sent_ns: u64, ends_at: Instant) -> Self {
+    fn new(endpoint: Arc<Endpoint>, body: ResponseBody, sent_ns: u64, ends_at: Instant) -> Self {
         Self { endpoint, body, received: BytesMut::new(), searched: 0, sent_ns, ends_at, lagging_since: None }
     }
 
@@ -563,7 +565,7 @@ mod tests {
     #[test]
     fn events_parse_across_chunk_boundaries() {
         let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
-        let mut connection = EventConnection::new(String::new(), body, 0, Instant::now());
+        let mut connection = EventConnection::new(Endpoint::new("".into(), None, 1), body, 0, Instant::now());
         let mut names = Vec::new();
         for byte in *b"event: put\nid: 1\ndata: {}\n\nevent: reset\nid: 2\ndata: {}\n\n" {
             connection.received.extend_from_slice(&[byte]);

@@ -25,7 +25,7 @@ use crate::{Driver, Failure, Request, tags};
 
 impl Driver {
     pub(crate) async fn execute_http(&self, request: &Request) -> Result<Value, Failure> {
-        let client = &self.client;
+        let client = &self.client_for(request);
         let result = match request.op.as_str() {
             "kv_get" => {
                 let key = bytes(&request.key)?;
@@ -107,7 +107,7 @@ impl Driver {
             }]);
         }
 
-        let result = self.client.transaction(&transaction).await?;
+        let result = self.client_for(request).transaction(&transaction).await?;
         let branch = if result.succeeded { &request.then } else { &request.r#else };
         Ok(json!({ "succeeded": result.succeeded, "results": results(branch, result.results)? }))
     }

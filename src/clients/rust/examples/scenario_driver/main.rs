@@ -18,8 +18,8 @@ use futures_util::future::join_all;
 use hyper::Method;
 use parking_lot::Mutex;
 use quorate_client::{
-    ApiRequest, Cache, Client, ClientError, ClientOptions, HttpPeers, LoadError, LockError, LockGuard,
-    Outcome, Put, Serializer, SerializerError, Watch,
+    ApiRequest, Cache, Client, ClientError, ClientOptions, LoadError, LockError, LockGuard, Outcome, Put,
+    Serializer, SerializerError, Watch, tls_from_files,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,6 +27,8 @@ use tokio::sync::RwLock;
 
 /// The timeout of a request to the origin. It is longer than any scenario blocks a load.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// The most loads that reach the origin at once. It is more than any scenario blocks.
+const ORIGIN_CONNECTIONS_MAX: usize = 256;
 /// `hit_cost` rounds its number of measurements up to a multiple of this.
 const HIT_COST_ROUNDS: usize = 10;
 
@@ -37,9 +39,12 @@ struct Config {
     namespace: Option<String>,
     token: Option<String>,
     ca_file: Option<PathBuf>,
+    cert_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
     #[serde(default)]
     discovery: bool,
     hedge_delay_ms: Option<u64>,
+    max_connections: Option<usize>,
     /// The URL of the origin.
     origin: String,
     /// The duration of a fill lease, which is the exclusive right to load one missing key.
@@ -70,6 +75,8 @@ struct Request {
     refresh_ms: Option<u64>,
     absent_ttl_ms: Option<u64>,
     wait_ms: Option<u64>,
+    /// The timeout of this one call.
+    timeout_ms: Option<u64>,
     fail_open: bool,
     /// Whether `get` returns the value as Rust prints it, so that a scenario can compare a miss with a hit
     /// without the loss of detail in a JSON reply.
@@ -218,15 +225,19 @@ struct Driver {
 impl Driver {
     fn new(config: Config) -> Result<Self, ClientError> {
         let defaults = ClientOptions::default();
-        let options = ClientOptions {
+        let mut options = ClientOptions {
             endpoints: config.endpoints,
             token: config.token,
             ca_file: config.ca_file,
             timeout: config.timeout_ms.map_or(defaults.timeout, Duration::from_millis),
             hedge_delay: config.hedge_delay_ms.map_or(defaults.hedge_delay, Duration::from_millis),
+            max_connections: config.max_connections.unwrap_or(defaults.max_connections),
             discovery: config.discovery,
             ..defaults
         };
+        if let Some(cert_and_key) = config.cert_file.as_deref().zip(config.key_file.as_deref()) {
+            options.tls = Some(tls_from_files(options.ca_file.take().as_deref(), Some(cert_and_key))?);
+        }
         let client =
             Client::new(options.clone())?.namespace(config.namespace.as_deref().unwrap_or("default"));
 
@@ -235,8 +246,12 @@ impl Driver {
         cache = with(cache, config.lease_ms, Cache::lease);
         cache = with(cache, config.load_max_ms, Cache::load_max);
 
-        let origin =
-            Client::from_parts(vec![config.origin], Arc::new(HttpPeers::new(None))).timeout(ORIGIN_TIMEOUT);
+        let origin = Client::new(ClientOptions {
+            endpoints: vec![config.origin],
+            timeout: ORIGIN_TIMEOUT,
+            max_connections: ORIGIN_CONNECTIONS_MAX,
+            ..ClientOptions::default()
+        })?;
         Ok(Self { options, client, cache, origin, locks: Mutex::default(), watches: Mutex::default() })
     }
 
@@ -258,6 +273,7 @@ impl Driver {
     }
 
     async fn execute_shared(&self, request: &Request) -> Result<Value, Failure> {
+        let client = self.client_for(request);
         let key = request.key.as_str().unwrap_or_default();
         let ttl = request.ttl();
         let put = |value: String| ttl.into_iter().fold(Put::new(value.into_bytes()), Put::expires_in);
@@ -277,25 +293,24 @@ impl Driver {
                 return Ok(json!(cache.get_or_load_many(request.keys.clone(), load).await?));
             }
             "plain_get" => {
-                if let Some(entry) = self.client.get(key).await? {
+                if let Some(entry) = client.get(key).await? {
                     return Ok(entry.value.json().unwrap_or_default());
                 }
                 let value = json!(load_one().await?);
-                self.client.put(key, put(value.to_string())).await?;
+                client.put(key, put(value.to_string())).await?;
                 return Ok(value);
             }
             "hit_cost" => return self.hit_cost(key, request.count).await,
-            "invalidate" => self.client.invalidate_tags(tags(request)).await?,
+            "invalidate" => client.invalidate_tags(tags(request)).await?,
             "delete" => {
                 for key in &request.keys {
-                    self.client.delete(key).await?;
+                    client.delete(key).await?;
                 }
             }
 
             "lock" => {
                 let wait = Duration::from_millis(request.wait_ms.unwrap_or(10_000));
-                let guard =
-                    self.client.lock(&request.name, ttl.unwrap_or(Duration::from_secs(30)), wait).await?;
+                let guard = client.lock(&request.name, ttl.unwrap_or(Duration::from_secs(30)), wait).await?;
                 let fence = guard.fence();
                 self.locks.lock().insert(request.id, Arc::new(RwLock::new(Some(guard))));
                 return Ok(json!(fence));
@@ -312,8 +327,13 @@ impl Driver {
         Ok(json!(true))
     }
 
+    fn client_for(&self, request: &Request) -> Client {
+        self.client.clone().timeout(request.timeout_ms.map_or(self.options.timeout, Duration::from_millis))
+    }
+
     fn cache_for(&self, request: &Request) -> Cache<Format> {
         let mut cache = self.cache.tags(tags(request)).fail_open(request.fail_open);
+        cache = with(cache, request.timeout_ms, Cache::timeout);
         cache = with(cache, request.ttl_ms, Cache::ttl);
         cache = with(cache, request.refresh_ms, Cache::refresh);
         cache = with(cache, request.absent_ttl_ms, Cache::absent_ttl);

@@ -41,9 +41,9 @@ impl CircuitBreaker {
         }
         if let Ok(probing) = self.probing.clone().try_lock_owned() {
             let breaker = self.clone();
-            let client = client.clone();
+            let client = client.for_background();
             tokio::spawn(async move {
-                breaker.record(&client.call(&ApiRequest::new(Method::GET, "/readyz")).await);
+                breaker.record(&client.call(&ApiRequest::new(Method::GET, "/readyz").unqueued()).await);
                 sleep(PROBE_INTERVAL).await;
                 drop(probing);
             });

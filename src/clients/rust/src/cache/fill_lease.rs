@@ -69,25 +69,30 @@ pub(super) async fn look_up(
     let mut backoff = Backoff::new();
     loop {
         let read = client.request(Method::GET, key.as_bytes()).timeout(time_left());
-        let found = client.begin(&read, Expect::Body).await?.next_json::<ReceivedEntry>().await;
-        let endpoint = match found {
-            Ok((received, response)) => {
+        let mut call = client.begin(&read, Expect::Body).await?;
+        match call.next_json::<ReceivedEntry>().await {
+            Ok((received, _)) => {
                 let entry = received.entry()?;
                 if is_fresh(&entry, times.refresh) {
                     return Ok(Lookup::Found(Some(entry.value)));
                 }
-                response.endpoint
             }
-            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => problem.endpoint,
+            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {}
             Err(error) => return Err(error),
-        };
+        }
+        let endpoint = call.responder();
+        drop(call);
 
         let query = format!("?fill={}ms&refresh={}ms", millis(times.lease), millis(times.refresh));
         let request = ApiRequest::for_key(Method::GET, &client.namespace, key.as_bytes(), &query);
-        let mut request = request.waiting(times.wait).timeout(time_left().min(FILL_SILENCE_MAX));
+        let mut request = request.waiting(times.wait).timeout(time_left());
 
         // A single attempt, at that node. Half of the timeout leaves time to start again at another node.
-        request.delivery = Delivery::Pinned { endpoint, node_timeout: client.timeout / 2 };
+        request.delivery = Delivery::Pinned {
+            endpoint,
+            node_timeout: client.timeout / 2,
+            response_timeout: times.wait + FILL_SILENCE_MAX,
+        };
         let error = match request_lease(client, flights, key, times, &request).await {
             Err(error) if error.is_temporary() => error,
             result => return result,
@@ -221,8 +226,10 @@ impl Grant {
     /// Renews the lease until it is revoked or the load has taken too long. The waiting callers then read
     /// again.
     async fn keep(self: Arc<Self>, times: Times) {
-        let renewal =
-            self.request(Method::PATCH).json(&json!({ "op": "touch", "ttl_ms": millis(times.lease) }));
+        let renewal = self
+            .request(Method::PATCH)
+            .unqueued()
+            .json(&json!({ "op": "touch", "ttl_ms": millis(times.lease) }));
         let until = after(times.load_max);
         let mut sent = Instant::now();
         loop {
@@ -237,7 +244,7 @@ impl Grant {
 
     async fn release(&self) {
         // If this fails, the other callers wait until the lease expires.
-        let _ = self.client.call(&self.request(Method::DELETE)).await;
+        let _ = self.client.call(&self.request(Method::DELETE).unqueued()).await;
     }
 
     fn take_flight(&self) -> Option<Flight> {

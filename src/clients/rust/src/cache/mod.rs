@@ -198,6 +198,12 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.fail_open = fail_open)
     }
 
+    /// Sets the time for each call to the cluster, as [`Client::timeout`] does. It limits neither the loader
+    /// nor the [wait](Self::wait) for another caller's load.
+    pub fn timeout(&self, timeout: Duration) -> Self {
+        Self { client: self.client.clone().timeout(timeout), ..self.clone() }
+    }
+
     /// Replaces the format of the values.
     pub fn serializer<N>(&self, serializer: N) -> Cache<N> {
         let Self { client, flights, breaker, options, .. } = self.clone();

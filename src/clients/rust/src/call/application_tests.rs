@@ -6,6 +6,7 @@ use std::future::{pending, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -189,7 +190,7 @@ async fn hook_reports_every_attempt_and_its_panic_is_ignored() {
     let reports = Arc::new(Mutex::new(Vec::new()));
     let seen = reports.clone();
     let client = client.on_attempt(move |report| {
-        let AttemptReport { endpoint, duration, result, kind, is_probe } = report;
+        let AttemptReport { endpoint, duration, result, kind, is_probe, .. } = report;
         seen.lock().push(format!("{endpoint} {duration:?} {result:?} {kind:?} {is_probe}"));
         panic!("the hook is broken");
     });

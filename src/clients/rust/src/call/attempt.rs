@@ -7,6 +7,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use crate::routing::Unanswered;
 use crate::{PeerClient, PeerError, ResponseBody};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -33,23 +34,30 @@ pub(super) struct Received {
     pub(super) stream: Option<ResponseBody>,
 }
 
-/// Sends a request and reads its response, at most until `limit`. Sets `last_activity` whenever a part of
-/// the response arrives, so that the call does not take a slow download for a silent node.
+/// Sends a request and reads its response, at most until `limit`. Tells the call and the endpoint whenever
+/// a part of the response arrives, so that neither takes a slow download for a silent node.
 pub(super) async fn exchange(
     peers: &dyn PeerClient,
     request: Request<Bytes>,
     expect: Expect,
     limit: Option<Instant>,
     last_activity: &Mutex<Instant>,
+    mut unanswered: Unanswered,
 ) -> Result<Received, PeerError> {
+    let mut on_bytes = move || {
+        let now = Instant::now();
+        *last_activity.lock() = now;
+        unanswered.hear(now);
+    };
+
     let receive = async {
         let (head, body) = peers.send(request).await?.into_parts();
-        *last_activity.lock() = Instant::now();
+        on_bytes();
 
         let (body, stream) = if expect == Expect::Stream && head.status.is_success() {
             (Bytes::new(), Some(body))
         } else {
-            (read_body(body, last_activity).await?, None)
+            (read_body(body, on_bytes).await?, None)
         };
         Ok(Received { status: head.status, headers: head.headers, body, stream })
     };
@@ -58,11 +66,11 @@ pub(super) async fn exchange(
     timeout_at(limit, receive).await.unwrap_or_else(|_| Err(PeerError::NoResponse(TIMED_OUT.to_owned())))
 }
 
-async fn read_body(mut body: ResponseBody, last_activity: &Mutex<Instant>) -> Result<Bytes, PeerError> {
+async fn read_body(mut body: ResponseBody, mut on_bytes: impl FnMut()) -> Result<Bytes, PeerError> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| PeerError::NoResponse(error.to_string()))?;
-        *last_activity.lock() = Instant::now();
+        on_bytes();
 
         bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
         if bytes.len() > RESPONSE_BYTES_MAX {

@@ -10,7 +10,6 @@
 //! The request's `Delivery` selects the behaviour: `Hedged` does all of this, `OnePass` tries each endpoint
 //! at most once, and `Pinned` makes a single attempt at one endpoint.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -25,9 +24,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attempt::{Expect, Received, TIMED_OUT, exchange};
 use super::cluster_clock::{LocalTime, Reading};
+use super::waits::Waits;
 use super::{AttemptKind, Backoff};
+use crate::pool::{Permit, PoolAccess};
 use crate::request::Delivery;
-use crate::routing::Endpoint;
+use crate::routing::{Candidate, Choices, Endpoint, Unresolved};
 use crate::{
     ApiRequest, ApiResponse, Client, ClientError, Outcome, PeerError, ProblemDetails, ProblemType,
     ResponseBody, after, headers,
@@ -53,18 +54,26 @@ pub(crate) struct Call<'a> {
     token: Option<HeaderValue>,
     expect: Expect,
     timeout: Duration,
+    started: Instant,
     deadline: Instant,
+    /// The client's hedge delay, or less if the timeout is short.
+    hedge_delay: Duration,
     identity: Option<Identity>,
     /// The cluster time in the latest response, if it had one.
     reading: Option<Reading>,
+    /// The endpoint of the attempt that has ended last.
+    latest: Option<Arc<Endpoint>>,
+    /// The endpoint that has just responded to this call's probe.
+    preferred: Option<Arc<Endpoint>>,
 
     /// The attempts in flight, oldest first.
     in_flight: Vec<Attempt<'a>>,
     /// The history of this call at each endpoint that it has tried.
-    tried: BTreeMap<Arc<str>, History>,
+    tried: Vec<History>,
     /// The start of the latest attempt, or the arrival of the latest bytes.
     last_activity: Arc<Mutex<Instant>>,
     next: Next,
+    waits: Waits,
     /// No attempt may start before this time.
     not_before: Instant,
     backoff: Backoff,
@@ -89,7 +98,8 @@ struct Identity {
 }
 
 struct Attempt<'a> {
-    endpoint: Endpoint,
+    endpoint: Arc<Endpoint>,
+    is_discovered: bool,
     kind: Kind,
     sent: LocalTime,
     response: BoxFuture<'a, Result<Received, PeerError>>,
@@ -117,7 +127,15 @@ enum Next {
     Nothing,
 }
 
+/// What wakes a call, apart from its timer.
+enum Event {
+    /// The attempt at this position among those in flight has ended.
+    AttemptEnded(usize, Result<Received, PeerError>),
+    WaitEnded,
+}
+
 struct History {
+    endpoint: Arc<Endpoint>,
     attempts: usize,
     /// The end of the wait that this endpoint has demanded in a 503 response.
     not_before: Instant,
@@ -142,13 +160,18 @@ impl<'a> Call<'a> {
             token,
             expect,
             timeout,
+            started: now,
             deadline,
+            hedge_delay: client.hedge_delay_within(timeout),
             identity: request.has_idempotency_key.then(|| Identity::new(client, deadline)),
             reading: None,
+            latest: None,
+            preferred: None,
             in_flight: Vec::new(),
-            tried: BTreeMap::new(),
+            tried: Vec::new(),
             last_activity: Arc::new(Mutex::new(now)),
             next: Next::Regular { backoff_until: now },
+            waits: Waits::default(),
             not_before: now,
             backoff: Backoff::new(),
             hedges: 0,
@@ -156,6 +179,18 @@ impl<'a> Call<'a> {
             error: None,
             has_unknown_attempt: false,
         }
+    }
+
+    /// Puts an endpoint first in the order of preference. An earlier one may be silent, but not yet for long
+    /// enough to be avoided.
+    pub(super) fn preferring(mut self, endpoint: Option<Arc<Endpoint>>) -> Self {
+        self.preferred = endpoint;
+        self
+    }
+
+    /// Returns the endpoint of the response that [`Self::next_success`] has just returned.
+    pub(crate) fn responder(&self) -> Arc<Endpoint> {
+        self.latest.clone().expect("an attempt has ended")
     }
 
     /// Sends attempts until one succeeds, or the call fails.
@@ -169,20 +204,21 @@ impl<'a> Call<'a> {
             // Only a hedged call must wake up at its deadline. With the other kinds of delivery, each attempt
             // has its own timeout.
             let is_hedged = self.request.delivery == Delivery::Hedged;
-            let ended = first_to_end(&mut self.in_flight);
+            let ended = next_event(&mut self.in_flight, &mut self.waits);
             let ended = match next_start.or(is_hedged.then_some(self.deadline)) {
                 Some(wake_at) => timeout_at(wake_at, ended).await.ok(),
                 None => Some(ended.await),
             };
 
             match ended {
-                Some((position, result)) => {
+                Some(Event::AttemptEnded(position, result)) => {
                     if let Some(settled) = self.end_attempt(position, result) {
+                        self.waits = Waits::default();
                         return settled;
                     }
                 }
                 None if next_start.is_none() => return Err(self.failure()),
-                None => {}
+                Some(Event::WaitEnded) | None => {}
             }
         }
     }
@@ -193,25 +229,27 @@ impl<'a> Call<'a> {
             let (response, _) = self.next_success().await?;
             match serde_json::from_slice(&response.body) {
                 Ok(parsed) => return Ok((parsed, response)),
-                Err(error) => self.retry_lost(&response.endpoint, format!("invalid response: {error}")),
+                Err(error) => self.retry_lost(format!("invalid response: {error}")),
             }
         }
     }
 
-    /// Continues the call after a response that was lost or malformed.
-    pub(crate) fn retry_lost(&mut self, endpoint: &str, detail: String) {
-        self.client.shared.endpoints.report_broken(endpoint);
+    /// Continues the call after the latest response was lost or malformed.
+    pub(crate) fn retry_lost(&mut self, detail: String) {
+        let endpoint = self.responder();
+        endpoint.report_broken();
         self.has_unknown_attempt = true;
 
         let is_write = self.request.is_write;
-        self.record(ClientError::NoResponse { endpoint: endpoint.to_owned(), detail, is_write });
+        self.record(ClientError::NoResponse { endpoint: endpoint.url.to_string(), detail, is_write });
         self.plan_retry();
     }
 
-    /// Continues the call after a transient refusal.
+    /// Continues the call after the latest response was a transient refusal.
     pub(crate) fn retry_refused(&mut self, problem: ProblemDetails) {
+        let endpoint = self.responder();
         if problem.status >= 500 {
-            self.client.shared.endpoints.avoid(&problem.endpoint);
+            endpoint.avoid();
         }
 
         if self.request.delivery == Delivery::Hedged
@@ -219,7 +257,7 @@ impl<'a> Call<'a> {
         {
             // The wait of a 503 concerns only the endpoint that sent it. Any other wait applies to all
             // endpoints.
-            let not_before = match self.tried.get_mut(problem.endpoint.as_str()) {
+            let not_before = match self.tried.iter_mut().find(|history| history.endpoint == endpoint) {
                 Some(history) if problem.status == 503 => &mut history.not_before,
                 _ => &mut self.not_before,
             };
@@ -252,7 +290,16 @@ impl<'a> Call<'a> {
             let deadline = self.deadline;
             let in_time = |start: Instant| (start < deadline).then_some(start);
 
-            let silent_at = after_silence(*self.last_activity.lock(), self.client, self.request);
+            // The attempt keeps its place in a queue only if this iteration puts the waits back.
+            let mut waits = std::mem::take(&mut self.waits);
+            if let Some(endpoint) = &waits.endpoint
+                && now >= deadline
+            {
+                self.record_unsent(&endpoint.url, "timed out waiting for a connection");
+                return Ok(None);
+            }
+
+            let silent_at = *self.last_activity.lock() + self.hedge_delay + self.request.expected_silence();
             match self.next {
                 Next::Nothing => return Ok(None),
                 Next::Hedge if now < silent_at => return Ok(in_time(silent_at)),
@@ -260,9 +307,13 @@ impl<'a> Call<'a> {
                 _ => {}
             }
 
-            let candidates = self.candidates();
-            let Some(endpoint) = self.choose(&candidates, now) else { return Ok(None) };
-            let history = self.tried.get(&endpoint.url);
+            let Choices { candidates, unresolved } = self.choices(&waits, now);
+            let Some(candidate) = self.choose(&candidates, &waits, now) else {
+                return Ok(self.await_addresses(unresolved, now));
+            };
+            let endpoint = &candidate.endpoint;
+
+            let history = self.history(endpoint);
             let is_repeated = history.is_some();
             let mut start = history.map_or(now, |history| history.not_before).max(self.not_before);
             if let Next::Regular { backoff_until } = self.next
@@ -271,7 +322,14 @@ impl<'a> Call<'a> {
                 start = start.max(backoff_until);
             }
             if now < start {
-                return Ok(in_time(start));
+                // Another name may get its first address before then.
+                let lookup_at = self.await_addresses(unresolved, now);
+                return Ok(in_time(start).into_iter().chain(lookup_at).min());
+            }
+
+            if let Some(check_at) = self.wait_for_connection(&mut waits, endpoint, now) {
+                self.waits = waits;
+                return Ok(Some(check_at.min(deadline)));
             }
 
             let kind = match self.next {
@@ -284,40 +342,112 @@ impl<'a> Call<'a> {
             if kind == Kind::Regular && is_repeated {
                 self.backoff.double();
             }
-            self.send(endpoint, kind, candidates.len())?;
+            self.send(candidate, waits.into_permit(), kind, candidates.len() + unresolved.len())?;
         }
     }
 
-    /// Returns the endpoints that may get an attempt, in order of preference.
-    fn candidates(&self) -> Vec<Endpoint> {
-        let mut endpoints = self.client.route(self.request.routing_key.as_deref());
-        endpoints.retain(|endpoint| {
-            let history = self.tried.get(&endpoint.url);
+    fn history(&self, endpoint: &Arc<Endpoint>) -> Option<&History> {
+        self.tried.iter().find(|history| history.endpoint == *endpoint)
+    }
+
+    /// Returns the endpoints that may get an attempt, and the names that may still get an address.
+    fn choices(&self, waits: &Waits, now: Instant) -> Choices {
+        let mut choices = self.client.route(self.request.routing_key.as_deref(), now);
+
+        // A pinned attempt cannot move to another endpoint. It leaves the queue of an avoided one by failing,
+        // and its caller then starts again.
+        let may_leave = waits.endpoint.is_some() && choices.candidates.iter().any(|other| !other.is_avoided);
+        choices.candidates.retain(|candidate| {
+            let history = self.history(&candidate.endpoint);
             match &self.request.delivery {
                 Delivery::Hedged => history.is_none_or(|history| !history.is_excluded),
                 Delivery::OnePass => history.is_none(),
-                Delivery::Pinned { endpoint: url, .. } => history.is_none() && *endpoint.url == **url,
+                Delivery::Pinned { endpoint, .. } => {
+                    history.is_none()
+                        && candidate.endpoint == *endpoint
+                        && !(may_leave && candidate.is_avoided)
+                }
             }
         });
-        endpoints
+
+        if matches!(self.request.delivery, Delivery::Pinned { .. }) {
+            choices.unresolved.clear();
+        }
+        choices
     }
 
-    /// Returns the best endpoint for the next attempt. An endpoint is *avoided* for a few seconds after it
-    /// has failed or been silent in any call.
-    fn choose(&self, candidates: &[Endpoint], now: Instant) -> Option<Endpoint> {
-        let rank = |endpoint: &&Endpoint| {
-            let history = self.tried.get(&endpoint.url);
-            let available_at = history.map_or(now, |history| history.not_before.max(now));
-            let in_flight = self.in_flight.iter().filter(|attempt| attempt.endpoint.url == endpoint.url);
+    /// Returns the best endpoint for the next attempt.
+    fn choose<'c>(&self, candidates: &'c [Candidate], waits: &Waits, now: Instant) -> Option<&'c Candidate> {
+        let rank = |candidate: &&Candidate| {
+            let endpoint = &candidate.endpoint;
+            let history = self.history(endpoint);
+            let in_flight = self.in_flight.iter().map(|attempt| &attempt.endpoint);
             (
-                available_at,
-                in_flight.count(),
-                endpoint.is_avoided,
+                history.map_or(now, |history| history.not_before.max(now)),
+                in_flight.clone().filter(|other| *other == endpoint).count(),
+                candidate.is_avoided,
+                // An attempt stays in its queue unless one of the criteria above prefers another endpoint.
+                waits.endpoint.as_ref() != Some(endpoint),
+                // Two addresses of one name may be the same node.
+                in_flight.filter(|other| other.url == endpoint.url).count(),
                 history.map_or(0, |history| history.attempts),
+                self.preferred.as_ref() != Some(endpoint),
             )
         };
+
         // Of several endpoints with the same rank, this returns the first.
-        candidates.iter().min_by_key(rank).cloned()
+        candidates.iter().min_by_key(rank)
+    }
+
+    /// Waits for the names that have no address. Returns when to plan again at the latest, or `None` if no
+    /// lookup can end before the deadline.
+    fn await_addresses(&mut self, unresolved: Vec<Unresolved>, now: Instant) -> Option<Instant> {
+        let is_retried = self.request.delivery == Delivery::Hedged && !self.client.fails_fast;
+        let mut plan_at = None;
+        for Unresolved { url, in_flight, next_lookup_at, failure } in unresolved {
+            let has_just_failed = failure.as_ref().is_some_and(|(time, _)| *time >= self.started);
+            let wait_until = match in_flight {
+                _ if now >= self.deadline || (has_just_failed && !is_retried) => None,
+                Some(lookup) => {
+                    self.waits.wake_after(lookup);
+                    Some(self.deadline)
+                }
+                None => (is_retried && next_lookup_at < self.deadline).then_some(next_lookup_at),
+            };
+
+            match (wait_until, &failure) {
+                (Some(time), _) => plan_at = Some(plan_at.map_or(time, |earlier| time.min(earlier))),
+                (None, Some((_, detail))) => self.record_unsent(&url, detail),
+                (None, None) => self.record_unsent(&url, "timed out waiting for the lookup of the name"),
+            }
+        }
+        plan_at
+    }
+
+    /// Returns when to plan again, if the attempt must wait for a permit or for a new lookup of its address.
+    fn wait_for_connection(
+        &self,
+        waits: &mut Waits,
+        endpoint: &Arc<Endpoint>,
+        now: Instant,
+    ) -> Option<Instant> {
+        waits.select(endpoint);
+        if self.request.is_queued && !waits.acquire(endpoint) {
+            // The attempt must move on when the endpoint becomes avoided, or another one is restored.
+            let check_at = now + self.client.hedge_delay;
+            return Some(endpoint.silent_at().map_or(check_at, |silent_at| silent_at.min(check_at)));
+        }
+
+        waits.delay_dial(self.client, endpoint, self.hedge_delay, now)
+    }
+
+    /// Records why an attempt could not start, unless an attempt that did start has explained the failure.
+    fn record_unsent(&mut self, url: &str, detail: &str) {
+        self.error.get_or_insert_with(|| ClientError::Unreachable {
+            endpoint: url.to_owned(),
+            detail: detail.to_owned(),
+            is_untrusted: false,
+        });
     }
 
     fn pay_for_hedge(&mut self, now: Instant) -> Option<Kind> {
@@ -332,17 +462,22 @@ impl<'a> Call<'a> {
         };
 
         self.hedges += 1;
-        for attempt in &self.in_flight {
-            self.client.shared.endpoints.avoid(&attempt.endpoint.url);
-        }
         Some(kind)
     }
 
-    fn send(&mut self, endpoint: Endpoint, kind: Kind, endpoints_left: usize) -> Result<(), ClientError> {
+    fn send(
+        &mut self,
+        candidate: &Candidate,
+        permit: Option<Permit>,
+        kind: Kind,
+        endpoints_left: usize,
+    ) -> Result<(), ClientError> {
+        let endpoint = candidate.endpoint.clone();
         let sent = Instant::now();
         let (node_timeout, limit) = self.time_limits(sent, endpoints_left);
         let mut request = self.request.to_http(&endpoint.url, node_timeout)?;
-        self.add_headers(request.headers_mut(), &endpoint);
+        self.add_headers(request.headers_mut(), candidate);
+        request.extensions_mut().insert(PoolAccess { pool: endpoint.pool.clone(), permit: permit.clone() });
 
         if self.in_flight.len() == IN_FLIGHT_MAX {
             // At the limit, cancel the oldest hedge, or else the second attempt. The cancelled one may still
@@ -352,18 +487,30 @@ impl<'a> Call<'a> {
             self.has_unknown_attempt = true;
         }
 
-        let reporter = self.client.on_attempt.as_ref().map(|hook| {
-            hook.start(endpoint.url.clone(), self.reported_kind(kind), self.expect == Expect::ClusterTime)
-        });
+        let reporter =
+            self.client.on_attempt.as_ref().map(|hook| {
+                hook.start(&endpoint, self.reported_kind(kind), self.expect == Expect::ClusterTime)
+            });
 
-        let untried = History { attempts: 0, not_before: sent, is_excluded: false };
-        self.tried.entry(endpoint.url.clone()).or_insert(untried).attempts += 1;
+        match self.tried.iter_mut().find(|history| history.endpoint == endpoint) {
+            Some(history) => history.attempts += 1,
+            None => self.tried.push(History {
+                endpoint: endpoint.clone(),
+                attempts: 1,
+                not_before: sent,
+                is_excluded: false,
+            }),
+        }
         *self.last_activity.lock() = sent;
         self.next = if self.request.delivery == Delivery::Hedged { Next::Hedge } else { Next::Nothing };
 
+        // Only the client's whole hedge delay makes an endpoint avoided, however early this call hedges.
+        let unanswered =
+            endpoint.start_request(self.client.hedge_delay + self.request.expected_silence(), sent);
         let (peers, expect, last_activity) = (&*self.client.peers, self.expect, self.last_activity.clone());
         let response = Box::pin(async move {
-            let result = exchange(peers, request, expect, limit, &last_activity).await;
+            let result = exchange(peers, request, expect, limit, &last_activity, unanswered).await;
+            drop(permit);
             if let Some(reporter) = reporter {
                 reporter.finish(&result);
             }
@@ -371,6 +518,7 @@ impl<'a> Call<'a> {
         });
         self.in_flight.push(Attempt {
             endpoint,
+            is_discovered: candidate.cluster_id.is_some(),
             kind,
             sent: self.client.shared.clock.local_time(),
             response,
@@ -392,7 +540,9 @@ impl<'a> Call<'a> {
         match self.request.delivery {
             // Four fifths, so that a node which cannot serve the first attempt says so before the deadline.
             Delivery::Hedged => (self.timeout / 5 * 4, None),
-            Delivery::Pinned { node_timeout, .. } => (node_timeout, Some(self.deadline)),
+            Delivery::Pinned { node_timeout, response_timeout, .. } => {
+                (node_timeout, Some(self.deadline.min(after(response_timeout))))
+            }
             Delivery::OnePass => {
                 // A request that can be repeated leaves time for the other endpoints, in case this one hangs.
                 let shares = if self.request.is_repeatable() { endpoints_left } else { 1 };
@@ -404,11 +554,11 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn add_headers(&self, sent: &mut HeaderMap, endpoint: &Endpoint) {
+    fn add_headers(&self, sent: &mut HeaderMap, candidate: &Candidate) {
         if let Some(token) = &self.token {
             sent.insert(header::AUTHORIZATION, token.clone());
         }
-        if let Some(cluster_id) = &endpoint.cluster_id {
+        if let Some(cluster_id) = &candidate.cluster_id {
             sent.insert(headers::CLUSTER_ID, cluster_id.clone());
         }
         if let Some(Identity { key, valid_until_ms }) = self.identity {
@@ -424,11 +574,12 @@ impl<'a> Call<'a> {
         position: usize,
         result: Result<Received, PeerError>,
     ) -> Option<Result<Success, ClientError>> {
-        let Attempt { endpoint, kind, sent, .. } = self.in_flight.remove(position);
+        let Attempt { endpoint, is_discovered, kind, sent, .. } = self.in_flight.remove(position);
+        self.latest = Some(endpoint.clone());
         let Received { status, headers, body, stream } = match result {
             Ok(received) => received,
             Err(error) => {
-                self.retry_without_response(&endpoint.url, error);
+                self.retry_without_response(&endpoint, error);
                 return None;
             }
         };
@@ -439,15 +590,15 @@ impl<'a> Call<'a> {
         if let Some(reading) = self.reading {
             shared.clock.observe(reading);
         }
-        shared.endpoints.report_response(&endpoint.url);
         self.overtaken_by = (position > 0).then_some(kind);
 
         if self.expect == Expect::ClusterTime && status.is_success() && cluster_time_ms.is_none() {
-            self.retry_lost(&endpoint.url, "the response to /readyz has no cluster time".to_owned());
+            self.retry_lost("the response to /readyz has no cluster time".to_owned());
             return None;
         }
         let url = endpoint.url.to_string();
         if status.is_success() {
+            endpoint.restore();
             return Some(Ok((
                 ApiResponse { headers, body, endpoint: url, is_write: self.request.is_write },
                 stream,
@@ -455,16 +606,19 @@ impl<'a> Call<'a> {
         }
 
         let mut problem = ProblemDetails::parse(status.as_u16(), &body).with_response(&url, &headers);
+        if !problem.is_transient() {
+            endpoint.restore();
+        }
         if problem.problem_type() == ProblemType::RequestExpired {
             self.replace_cluster_time();
         }
 
         // A request to a discovered address names the expected cluster, and a node of another cluster
         // refuses it with 421 (Misdirected Request).
-        let is_foreign = endpoint.cluster_id.is_some() && status == 421;
+        let is_foreign = is_discovered && status == 421;
         if self.expect == Expect::ClusterTime && cluster_time_ms.is_some() && !is_foreign {
             if problem.status >= 500 {
-                shared.endpoints.avoid(&url);
+                endpoint.avoid();
             }
             return Some(Ok((
                 ApiResponse { headers, body, endpoint: url, is_write: self.request.is_write },
@@ -482,7 +636,7 @@ impl<'a> Call<'a> {
         }
 
         if is_foreign {
-            shared.endpoints.report_broken(&url);
+            endpoint.report_foreign();
             let detail = "the discovered address belongs to another cluster".to_owned();
             self.record(ClientError::Unreachable { endpoint: url, detail, is_untrusted: false });
             self.plan_retry();
@@ -492,18 +646,18 @@ impl<'a> Call<'a> {
         None
     }
 
-    fn retry_without_response(&mut self, url: &str, error: PeerError) {
+    fn retry_without_response(&mut self, endpoint: &Arc<Endpoint>, error: PeerError) {
         let (detail, is_untrusted) = match error {
-            PeerError::NoResponse(detail) => return self.retry_lost(url, detail),
+            PeerError::NoResponse(detail) => return self.retry_lost(detail),
             PeerError::Unreachable(detail) => (detail, false),
             PeerError::Untrusted(detail) => (detail, true),
         };
 
-        self.client.shared.endpoints.report_broken(url);
-        if let Some(history) = self.tried.get_mut(url) {
+        endpoint.report_broken();
+        if let Some(history) = self.tried.iter_mut().find(|history| history.endpoint == *endpoint) {
             history.is_excluded = is_untrusted || self.client.fails_fast;
         }
-        self.record(ClientError::Unreachable { endpoint: url.to_owned(), detail, is_untrusted });
+        self.record(ClientError::Unreachable { endpoint: endpoint.url.to_string(), detail, is_untrusted });
         self.plan_retry();
     }
 
@@ -558,8 +712,8 @@ impl<'a> Call<'a> {
 
         let error = self.error.take().unwrap_or_else(|| match &self.request.delivery {
             Delivery::Pinned { endpoint, .. } => ClientError::Unreachable {
-                endpoint: endpoint.clone(),
-                detail: "the connection has just failed".to_owned(),
+                endpoint: endpoint.url.to_string(),
+                detail: "the endpoint has just failed or been silent".to_owned(),
                 is_untrusted: false,
             },
             _ => ClientError::Invalid("no endpoint is configured".to_owned()),
@@ -589,19 +743,14 @@ impl Identity {
     }
 }
 
-/// Returns the time from which the attempts of a call count as silent, so that a hedge is due.
-fn after_silence(last_activity: Instant, client: &Client, request: &ApiRequest) -> Instant {
-    last_activity + client.hedge_delay + request.expected_silence()
-}
-
-/// Waits until an attempt ends, and returns its position. The fixed order keeps simulations deterministic.
-fn first_to_end(attempts: &mut [Attempt<'_>]) -> impl Future<Output = (usize, Result<Received, PeerError>)> {
+/// Waits until an attempt or a wait ends. The fixed order keeps simulations deterministic.
+fn next_event(attempts: &mut [Attempt<'_>], waits: &mut Waits) -> impl Future<Output = Event> {
     poll_fn(move |context| {
         for (position, attempt) in attempts.iter_mut().enumerate() {
             if let Poll::Ready(result) = attempt.response.as_mut().poll(context) {
-                return Poll::Ready((position, result));
+                return Poll::Ready(Event::AttemptEnded(position, result));
             }
         }
-        Poll::Pending
+        if waits.poll(context) { Poll::Ready(Event::WaitEnded) } else { Poll::Pending }
     })
 }

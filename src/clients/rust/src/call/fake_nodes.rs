@@ -1,8 +1,10 @@
 //! A transport for tests in virtual time, whose nodes follow a script.
 
-use std::fmt;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -14,7 +16,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterClock;
-use crate::{Client, ClientOptions, PeerClient, PeerError, ResponseBody, headers};
+use crate::pool::PoolAccess;
+use crate::{Client, ClientOptions, PeerClient, PeerError, Resolver, ResponseBody, headers};
 
 /// The cluster time at which every test starts.
 pub(super) const START_MS: u64 = 1_000_000;
@@ -23,6 +26,7 @@ pub(super) const START_MS: u64 = 1_000_000;
 #[derive(Debug, Clone)]
 pub(super) struct Sent {
     pub(super) method: Method,
+    /// The host of the URL. For the address 10.0.0.N of a name, it is `NAME/N`.
     pub(super) host: String,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
@@ -77,6 +81,7 @@ pub(super) fn lost() -> Reply {
 }
 
 /// Scripted nodes. Each responds to probes, and belongs to the cluster `ours` unless its name is `foreign`.
+/// The transport has a resolver only if a host ends in `.test`.
 pub(super) struct FakeNodes {
     script: Box<dyn Fn(&Sent) -> Reply + Send + Sync>,
     started: Instant,
@@ -84,6 +89,13 @@ pub(super) struct FakeNodes {
     wall_offset_ms: Mutex<i64>,
     requests: Mutex<Vec<Sent>>,
     pub(super) probes: Mutex<Vec<Sent>>,
+    /// The hosts that do something else with a probe than to respond with 200.
+    probe_replies: Mutex<BTreeMap<String, Reply>>,
+    has_names: bool,
+    /// For each name, the duration of a lookup in ms, and the last bytes of its addresses.
+    names: Mutex<BTreeMap<String, (u64, Vec<u8>)>>,
+    /// The name and the start of each lookup, such as `x.test@0`.
+    pub(super) lookups: Mutex<Vec<String>>,
 }
 
 impl fmt::Debug for FakeNodes {
@@ -98,6 +110,14 @@ impl FakeNodes {
         hosts: &[&str],
         script: impl Fn(&Sent) -> Reply + Send + Sync + 'static,
     ) -> (Client, Arc<Self>) {
+        Self::start_with(hosts, &ClientOptions::default(), script)
+    }
+
+    pub(super) fn start_with(
+        hosts: &[&str],
+        options: &ClientOptions,
+        script: impl Fn(&Sent) -> Reply + Send + Sync + 'static,
+    ) -> (Client, Arc<Self>) {
         let (requests, probes) = (Mutex::default(), Mutex::default());
         let nodes = Arc::new(Self {
             script: Box::new(script),
@@ -105,9 +125,13 @@ impl FakeNodes {
             wall_offset_ms: Mutex::new(0),
             requests,
             probes,
+            probe_replies: Mutex::default(),
+            has_names: hosts.iter().any(|host| host.ends_with(".test")),
+            names: Mutex::default(),
+            lookups: Mutex::default(),
         });
         let endpoints = hosts.iter().map(|host| format!("http://{host}:80")).collect();
-        let mut client = Client::assemble(endpoints, nodes.clone(), &ClientOptions::default());
+        let mut client = Client::assemble(endpoints, nodes.clone(), options);
 
         // The wall clock must follow the virtual time, or every pause would outdate the cluster time.
         let clock = nodes.clone();
@@ -123,9 +147,24 @@ impl FakeNodes {
 
     /// Returns the host and the virtual time of each request, such as `a@0 b@300`.
     pub(super) fn timeline(&self) -> String {
-        let steps: Vec<_> =
-            self.requests().iter().map(|sent| format!("{}@{}", sent.host, sent.at_ms)).collect();
-        steps.join(" ")
+        timeline(&self.requests.lock())
+    }
+
+    pub(super) fn probe_timeline(&self) -> String {
+        timeline(&self.probes.lock())
+    }
+
+    /// Sets what a host does with probes. With `None`, it is ready.
+    pub(super) fn set_probe_reply(&self, host: &str, reply: Option<Reply>) {
+        match reply {
+            Some(reply) => self.probe_replies.lock().insert(host.to_owned(), reply),
+            None => self.probe_replies.lock().remove(host),
+        };
+    }
+
+    /// Gives a name the addresses 10.0.0.N. Without any, its lookups fail.
+    pub(super) fn set_addresses(&self, name: &str, lookup_ms: u64, last_bytes: &[u8]) {
+        self.names.lock().insert(name.to_owned(), (lookup_ms, last_bytes.to_vec()));
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -138,9 +177,14 @@ impl FakeNodes {
     }
 
     fn reply_to(&self, request: &Request<Bytes>) -> Reply {
+        let mut host = request.uri().host().unwrap().to_owned();
+        if let Some(IpAddr::V4(address)) = request.extensions().get::<PoolAccess>().unwrap().pool.address {
+            host = format!("{host}/{}", address.octets()[3]);
+        }
+
         let sent = Sent {
             method: request.method().clone(),
-            host: request.uri().host().unwrap().to_owned(),
+            host,
             path: request.uri().path_and_query().unwrap().to_string(),
             headers: request.headers().clone(),
             body: request.body().clone(),
@@ -154,9 +198,15 @@ impl FakeNodes {
 
         let cluster_id = if sent.host == "foreign" { "theirs" } else { "ours" };
         let ready = respond(200, "").with("x-quorate-cluster-time-ms", START_MS + sent.at_ms);
+        let reply = self.probe_replies.lock().get(&sent.host).cloned();
         self.probes.lock().push(sent);
-        ready.with("x-quorate-cluster-id", cluster_id)
+        reply.unwrap_or(ready.with("x-quorate-cluster-id", cluster_id))
     }
+}
+
+fn timeline(requests: &[Sent]) -> String {
+    let steps: Vec<_> = requests.iter().map(|sent| format!("{}@{}", sent.host, sent.at_ms)).collect();
+    steps.join(" ")
 }
 
 impl Sent {
@@ -165,7 +215,25 @@ impl Sent {
     }
 }
 
+impl Resolver for FakeNodes {
+    fn look_up(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        self.lookups.lock().push(format!("{host}@{}", self.now_ms()));
+        let (lookup_ms, last_bytes) = self.names.lock()[host].clone();
+        Box::pin(async move {
+            sleep(Duration::from_millis(lookup_ms)).await;
+            if last_bytes.is_empty() {
+                return Err(io::Error::other("unknown name"));
+            }
+            Ok(last_bytes.into_iter().map(|last| IpAddr::from([10, 0, 0, last])).collect())
+        })
+    }
+}
+
 impl PeerClient for FakeNodes {
+    fn resolver(&self) -> Option<&dyn Resolver> {
+        self.has_names.then_some(self)
+    }
+
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
         Box::pin(async move {
             let mut reply = self.reply_to(&request);

@@ -1,6 +1,7 @@
 //! The attempt hook, through which an application sees every HTTP request of its calls, and so each failover.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::attempt::Received;
+use crate::routing::Endpoint;
 use crate::{Client, PeerError};
 
 /// An attempt (one HTTP request of a call) that has ended. See [`Client::on_attempt`].
@@ -16,6 +18,8 @@ use crate::{Client, PeerError};
 pub struct AttemptReport {
     /// The URL of the node or load balancer.
     pub endpoint: Arc<str>,
+    /// The address to which the attempt was sent, if the URL has a host name.
+    pub address: Option<IpAddr>,
     /// The time until the end of the response, or until the start of a streaming one.
     pub duration: Duration,
     /// How the attempt ended.
@@ -61,9 +65,10 @@ impl fmt::Debug for AttemptHook {
 }
 
 impl AttemptHook {
-    pub(super) fn start(&self, endpoint: Arc<str>, kind: AttemptKind, is_probe: bool) -> Reporter<'_> {
+    pub(super) fn start(&self, endpoint: &Endpoint, kind: AttemptKind, is_probe: bool) -> Reporter<'_> {
         let result = AttemptResult::Cancelled;
-        let report = AttemptReport { endpoint, duration: Duration::ZERO, result, kind, is_probe };
+        let (endpoint, address) = (endpoint.url.clone(), endpoint.pool.address);
+        let report = AttemptReport { endpoint, address, duration: Duration::ZERO, result, kind, is_probe };
         Reporter { hook: self, started: Instant::now(), report }
     }
 }

@@ -12,10 +12,12 @@ mod cluster_clock;
 mod fake_nodes;
 mod hedge_budget;
 mod hook;
+mod probe;
+mod waits;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 
@@ -26,12 +28,16 @@ pub(crate) use self::cluster_clock::ClusterClock;
 pub(crate) use self::hedge_budget::HedgeBudget;
 pub(crate) use self::hook::AttemptHook;
 pub use self::hook::{AttemptKind, AttemptReport, AttemptResult};
+pub(crate) use self::probe::SharedProbes;
 use crate::request::Delivery;
+use crate::routing::Endpoint;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
 
 /// The longest timeout of a write with an idempotency key. Such a write states until when the cluster may
 /// execute it, and the cluster refuses a time that is more than ten minutes ahead.
 const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(9 * 60);
+/// A short timeout never reduces the hedge delay of a call below this.
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(20);
 
 impl Client {
     /// Sends a request and reads the entire response. See [`ApiRequest`] for when it is retried.
@@ -54,9 +60,12 @@ impl Client {
     pub(crate) async fn open_stream(
         &self,
         request: &ApiRequest,
-    ) -> Result<(String, ResponseBody), ClientError> {
-        let (response, stream) = self.begin(request, Expect::Stream).await?.next_success().await?;
-        Ok((response.endpoint, stream.unwrap_or_default()))
+    ) -> Result<(Arc<Endpoint>, ResponseBody), ClientError> {
+        // A stream holds its connection for long, so it must not delay other calls.
+        let request = request.clone().unqueued();
+        let mut call = self.begin(&request, Expect::Stream).await?;
+        let (_, stream) = call.next_success().await?;
+        Ok((call.responder(), stream.unwrap_or_default()))
     }
 
     /// Like [`Self::call`], and parses the body. A malformed body counts as a lost response.
@@ -82,9 +91,10 @@ impl Client {
         let deadline = after(timeout.saturating_add(request.wait));
         let token = self.token.header(deadline).await?;
 
+        let mut responder = None;
         if request.has_idempotency_key && !self.shared.clock.is_current() {
-            match self.probe(request, request.delivery.clone(), deadline).await {
-                Ok(_) => {}
+            match Box::pin(self.probe(request, request.delivery.clone(), deadline)).await {
+                Ok(endpoint) => responder = Some(endpoint),
                 // A request that tries each endpoint once (`OnePass`) is sent although the probe was
                 // refused, because the refusal of the write is more specific, such as that the cluster has
                 // not been bootstrapped. If the write succeeds instead, its idempotency record has the
@@ -94,26 +104,12 @@ impl Client {
             }
         }
 
-        Ok(Call::new(self, request, token, expect, timeout, deadline))
+        Ok(Call::new(self, request, token, expect, timeout, deadline).preferring(responder))
     }
 
-    /// Learns the cluster time from one of the endpoints that `request` could go to, and returns that
-    /// endpoint.
-    async fn probe(
-        &self,
-        request: &ApiRequest,
-        delivery: Delivery,
-        deadline: Instant,
-    ) -> Result<String, ClientError> {
-        let mut probe = ApiRequest::new(Method::GET, "/readyz");
-        probe.routing_key.clone_from(&request.routing_key);
-        probe.delivery = delivery;
-
-        let timeout = deadline.saturating_duration_since(Instant::now());
-
-        // A probe needs no token.
-        let mut call = Call::new(self, &probe, None, Expect::ClusterTime, timeout, deadline);
-        Ok(call.next_success().await?.0.endpoint)
+    /// Returns the hedge delay of a call with this timeout, which leaves a short call time for its hedges.
+    fn hedge_delay_within(&self, timeout: Duration) -> Duration {
+        self.hedge_delay.min((timeout / 3).max(HEDGE_DELAY_MIN))
     }
 
     /// Sends a write that must not be hedged. To avoid a silent node, it first sends a hedged probe, and
@@ -140,7 +136,7 @@ impl Client {
             // endpoint again if there is no other.
             if let Some(ClientError::Rejected(problem)) = &failure
                 && problem.status == 503
-                && problem.endpoint == endpoint
+                && problem.endpoint == *endpoint.url
                 && let Some(retry_at) = problem.retry_after().map(after)
             {
                 if retry_at >= deadline {
@@ -150,7 +146,7 @@ impl Client {
             }
 
             let mut attempt = request.clone().timeout(deadline.saturating_duration_since(Instant::now()));
-            attempt.delivery = Delivery::Pinned { endpoint, node_timeout };
+            attempt.delivery = Delivery::Pinned { endpoint, node_timeout, response_timeout: Duration::MAX };
             attempt.is_retry = failure.is_some();
             let error = match client.call(&attempt).await {
                 Ok(response) => return Ok(response),
@@ -174,5 +170,7 @@ impl Client {
 
 #[cfg(test)]
 mod application_tests;
+#[cfg(test)]
+mod endpoint_tests;
 #[cfg(test)]
 mod tests;

@@ -4,11 +4,12 @@
 //! `a@0 b@300` means that node `a` got a request at 0 ms, and node `b` at 300 ms.
 //!
 //! The times follow from the client's defaults. It hedges after 300 ms of silence, and then avoids the
-//! silent node for 5 s. A call times out after 5 s, of which a node gets 4 s. A write stays valid for 2 s
-//! beyond that timeout, so for 7 s in all.
+//! silent node until it responds to a probe. A call times out after 5 s, of which a node gets 4 s. A write
+//! stays valid for 2 s beyond that timeout, so for 7 s in all.
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt, TryStreamExt};
+use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -39,7 +40,7 @@ async fn silent_node_is_hedged_with_the_same_request_and_then_avoided() {
     client.incr("k", 1).await.unwrap();
     sleep(5 * SECOND).await;
     client.incr("k", 1).await.unwrap();
-    assert_eq!(nodes.timeline(), "a@0 b@300 b@300 a@5300 b@5600");
+    assert_eq!(nodes.timeline(), "a@0 b@300 b@300 b@5300");
 
     let sent = nodes.requests();
     assert_eq!((&sent[0].path, &sent[0].headers), (&sent[1].path, &sent[1].headers));
@@ -109,9 +110,13 @@ async fn hedges_that_overtake_a_stopped_node_are_free() {
     let (client, nodes) = pair(Reply::Silence, one());
     for _ in 0..30 {
         let started = nodes.now_ms();
-        join_all((0..100).map(|_| async { client.get("k").await.unwrap() })).await;
+        join_all((0..50).map(|_| async { client.get("k").await.unwrap() })).await;
         assert_eq!(nodes.now_ms() - started, 300);
-        sleep(5 * SECOND).await;
+
+        // This call starts a probe, which restores the node.
+        sleep(SECOND).await;
+        client.get("k").await.unwrap();
+        sleep(SECOND).await;
     }
 }
 
@@ -180,7 +185,7 @@ async fn retry_after_delays_one_endpoint_after_a_503_and_all_after_a_429() {
         _ => one(),
     });
     client.get("k").await.unwrap();
-    assert_eq!(nodes.timeline(), "a@0 b@0 b@700 b@2700");
+    assert_eq!(nodes.timeline(), "a@0 b@0 b@700 a@2700");
 
     let (client, nodes) = pair(respond(429, "").with("retry-after", 6), one());
     client.get("k").await.unwrap_err();
@@ -387,6 +392,18 @@ async fn every_error_type_reports_an_outage_as_unavailable() {
 }
 
 #[test]
+fn floats_keep_their_last_digit() {
+    use crate::{Json, Serializer};
+
+    for step in 1..2000_u64 {
+        let number = f64::from_bits(step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2);
+        assert_eq!(Put::json(&number).unwrap().value.json::<f64>().unwrap(), number);
+        let loaded: f64 = Json.deserialize(&Json.serialize(&number).unwrap()).unwrap();
+        assert_eq!(loaded, number);
+    }
+}
+
+#[test]
 fn number_that_json_cannot_represent_is_refused() {
     use crate::{Json, Serializer};
 
@@ -426,12 +443,18 @@ async fn progress_event_moves_the_cursor_of_a_watch_and_is_not_delivered() {
 fn client_with_tls_settings_uses_only_https() {
     let tls = std::sync::Arc::new(crate::tls::trusting(rustls::RootCertStore::empty()).with_no_client_auth());
     let client = |endpoint: &str| {
-        let (endpoints, tls) = (vec!["https://b".to_owned(), endpoint.to_owned()], Some(tls.clone()));
+        let (endpoints, tls) = (vec!["https://10.0.0.1".to_owned(), endpoint.to_owned()], Some(tls.clone()));
         Client::new(crate::ClientOptions { endpoints, tls, ..Default::default() })
     };
 
-    assert_eq!(&*client("a").unwrap().route(None)[1].url, "https://a:7070");
-    assert_eq!(&*client("a:80").unwrap().route(None)[1].url, "https://a:80");
+    assert_eq!(
+        &*client("[::1]").unwrap().route(None, Instant::now()).candidates[1].endpoint.url,
+        "https://[::1]:7070"
+    );
+    assert_eq!(
+        &*client("[::1]:80").unwrap().route(None, Instant::now()).candidates[1].endpoint.url,
+        "https://[::1]:80"
+    );
     for endpoint in ["http://a", "HTTP://a:7070"] {
         assert!(client(endpoint).unwrap_err().to_string().contains("https://"), "{endpoint}");
     }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use tokio::time::{Instant, timeout};
 
+use super::State;
 use super::topology::Topology;
-use crate::{ApiRequest, Client, headers};
+use crate::{ApiRequest, Client, PeerClient, after};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
@@ -40,17 +40,14 @@ impl RefreshSchedule {
 }
 
 impl Client {
-    pub(super) fn refresh_topology_if_due(&self) {
-        let endpoints = &self.shared.endpoints;
-        let mut state = endpoints.state.lock();
+    pub(super) fn refresh_topology_if_due(&self, state: &mut State) {
         if !state.schedule.is_due() {
             return;
         }
-        let Ok(refreshing) = endpoints.refreshing.clone().try_lock_owned() else { return };
+        let Ok(refreshing) = self.shared.endpoints.refreshing.clone().try_lock_owned() else { return };
         state.schedule = RefreshSchedule { last_start: Some(Instant::now()), has_failure: false };
-        drop(state);
 
-        let client = self.clone();
+        let client = self.for_background();
         tokio::spawn(async move {
             client.refresh_topology().await;
             drop(refreshing);
@@ -71,31 +68,54 @@ impl Client {
         };
 
         let cluster_id = topology.cluster_id.clone();
-        let mut unverified: Vec<_> = topology.urls().cloned().collect();
+        let urls: Vec<_> = topology.urls().filter(|url| !endpoints.given.contains(url)).cloned().collect();
         {
             let mut state = endpoints.state.lock();
-            let is_same_cluster = state.topology.as_ref().is_some_and(|old| old.cluster_id == cluster_id);
-            state.verified.retain(|url| is_same_cluster && unverified.contains(url));
-            unverified.retain(|url| !state.verified.contains(url) && !endpoints.given.contains(url));
-            state.topology = Some(topology);
+            state.set_topology(topology, &*self.peers);
+            self.start_probes_and_lookups(&mut state, Instant::now());
         }
 
-        join_all(unverified.into_iter().map(|url| self.verify(url, &cluster_id))).await;
+        join_all(urls.iter().map(|url| self.verify(url, &cluster_id))).await;
     }
 
-    /// Marks a discovered address as verified if its response has the cluster's id. The request has no
-    /// token, because the address is not trusted yet.
-    async fn verify(&self, url: Arc<str>, cluster_id: &HeaderValue) {
-        let read_id = async {
-            let request = ApiRequest::new(Method::GET, "/readyz").to_http(&url, VERIFY_TIMEOUT).ok()?;
-            let (mut head, mut body) = self.peers.send(request).await.ok()?.into_parts();
-            // The connection returns to the pool only after the body has been read.
-            while let Some(Ok(_)) = body.frame().await {}
-            head.headers.remove(headers::CLUSTER_ID)
+    /// Probes the unverified addresses of a discovered URL, after the lookup of its name.
+    async fn verify(&self, url: &Arc<str>, cluster_id: &HeaderValue) {
+        let state = &self.shared.endpoints.state;
+        let lookup = {
+            let state = state.lock();
+            let name = state.urls.get(url).and_then(|entry| entry.name.as_ref());
+            name.and_then(|name| state.names.get(name)?.in_flight())
         };
-
-        if timeout(VERIFY_TIMEOUT, read_id).await.is_ok_and(|shown| shown.as_ref() == Some(cluster_id)) {
-            self.shared.endpoints.state.lock().verified.insert(url);
+        if let Some(lookup) = lookup {
+            // If the lookup takes longer, the next refresh verifies its addresses.
+            let _ = timeout(VERIFY_TIMEOUT, lookup.ended()).await;
         }
+
+        // An avoided address is left to the background probes, which verify it too.
+        let mut endpoints =
+            state.lock().urls.get(url).map(|entry| entry.endpoints.clone()).unwrap_or_default();
+        endpoints.retain(|endpoint| endpoint.cluster_id.lock().is_none());
+        endpoints.retain(|endpoint| !endpoint.health.lock().is_avoided(Instant::now()));
+
+        let deadline = after(VERIFY_TIMEOUT);
+        let probes =
+            endpoints.iter().map(|endpoint| endpoint.probe(&*self.peers, Some(cluster_id.clone()), deadline));
+        join_all(probes).await;
+    }
+}
+
+impl State {
+    /// Replaces the discovered URLs. One that stays in the same cluster keeps its state.
+    fn set_topology(&mut self, topology: Topology, peers: &dyn PeerClient) {
+        let is_same_cluster = self.topology.as_ref().is_some_and(|old| old.cluster_id == topology.cluster_id);
+        self.urls.retain(|url, entry| {
+            entry.is_given || (is_same_cluster && topology.urls().any(|listed| listed == url))
+        });
+        self.names.retain(|name, _| self.urls.values().any(|entry| entry.name.as_ref() == Some(name)));
+
+        for url in topology.urls() {
+            self.add_url(url, peers);
+        }
+        self.topology = Some(topology);
     }
 }
