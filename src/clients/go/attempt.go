@@ -1,165 +1,227 @@
 package quorate
 
 import (
-	"bytes"
+	"container/list"
 	"context"
-	"crypto/x509"
-	"encoding/json"
 	"errors"
-	"io"
-	"net"
-	"net/http"
-	"net/http/httptrace"
-	"strconv"
-	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 )
 
-// response is the complete response to an attempt. A call, which is one operation of the application, may
-// send several attempts.
-type response struct {
-	endpoint *endpoint
-	sentAt   time.Time
-	status   int
-	header   http.Header
-	// clusterTimeMs is the cluster's replicated clock, or 0 if the response does not report it.
-	clusterTimeMs int64
+var (
+	errAttemptCanceled = errors.New("the attempt was cancelled")
+	errAddressRemoved  = errors.New("the address no longer belongs to its name")
+)
 
-	// A response has either a refusal (any status other than 2xx), or the decoded body or the stream of a success.
-	refusal *Error
-	body    any
-	stream  *eventStream
-
-	// mayBeApplied is set on the result of a call if another of its attempts has the outcome unknown.
-	mayBeApplied bool
-}
-
-// hasExpiredWrite reports whether the request, or an operation of its batch, was refused with ErrRequestExpired.
-func (r *response) hasExpiredWrite() bool {
-	results, _ := r.body.([]opResult)
-	for _, result := range results {
-		if result.refusal != nil && result.refusal.Kind == ErrRequestExpired {
-			return true
-		}
-	}
-	return r.refusal != nil && r.refusal.Kind == ErrRequestExpired
-}
-
-// attempt is one HTTP request. Its goroutine sets response or err, and then passes it to the call.
+// attempt is one HTTP request. Once it has left the endpoint's queue, it runs in a goroutine of its own, which sets
+// response or err, and then sends the attempt to ended.
 type attempt struct {
-	target *target
-	start  time.Time
-	cancel context.CancelFunc
+	request   *request
+	endpoint  *endpoint
+	createdAt time.Time
+	ended     chan<- *attempt
+
+	// These fields come from the call. A background probe has none.
+	target     *target
+	kind       AttemptKind
+	hedgeDelay time.Duration
+	wake       signal
 	// isForced marks a hedge (an extra attempt, sent because the earlier ones are silent) that was sent although the
 	// client's hedge budget was empty.
 	isForced bool
 
-	// connected is set once the attempt has a connection. Until then, no node can have received it.
-	connected atomic.Bool
-	// lastBytes is the time.Duration from the start to the latest bytes of the response, or 0.
-	lastBytes atomic.Int64
+	// The endpoint's mutex guards queued and isUnanswered.
+	queued       *list.Element
+	isUnanswered bool
+	// hasSlot is set if the attempt's connection counts towards the connection limit.
+	hasSlot bool
 
-	response *response
-	err      error
+	// mutex guards the fields of this paragraph. start is zero while the attempt waits in the queue or for a lookup.
+	mutex     sync.Mutex
+	start     time.Time
+	lastBytes time.Time
+	conn      *connection
+	canceled  chan struct{}
+
+	// isConnected is set once the attempt has a connection. Until then, no node can have received it.
+	isConnected bool
+	response    *response
+	err         error
 }
 
-func (a *attempt) recordBytes() { a.lastBytes.Store(int64(time.Since(a.start))) }
-
-// observedReader calls a function whenever bytes arrive.
-type observedReader struct {
-	reader  io.Reader
-	onBytes func()
+func newAttempt(r *request, to *endpoint, ended chan<- *attempt) *attempt {
+	return &attempt{
+		request: r, endpoint: to, createdAt: to.host.client.system.now(), ended: ended, canceled: make(chan struct{}),
+	}
 }
 
-func (o observedReader) Read(buffer []byte) (int, error) {
-	count, err := o.reader.Read(buffer)
-	if count > 0 {
-		o.onBytes()
+// run dials if conn is nil.
+func (a *attempt) run(conn *connection) {
+	if conn == nil {
+		conn, a.err = a.connect()
 	}
-	return count, err
+	if a.err == nil {
+		a.response, a.err = a.use(conn)
+	}
+
+	a.endpoint.stopExpecting(a)
+	if a.err != nil && a.isCanceled() {
+		a.err = errAttemptCanceled
+	} else if a.err != nil {
+		a.cancel()
+	}
+	if a.hasSlot {
+		a.endpoint.release(nil)
+	}
+
+	a.report()
+	a.ended <- a
 }
 
-// exchange sends an attempt and reads its response. It fails if no well-formed response arrives.
-func (c *Client) exchange(ctx context.Context, r *request, a *attempt) (*response, error) {
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GotConn: func(httptrace.GotConnInfo) { a.connected.Store(true) },
-	})
-	outgoing, err := c.httpRequest(ctx, r, a.target.endpoint)
-	if err != nil {
-		return nil, err
-	}
-	incoming, err := c.transport.RoundTrip(outgoing)
-	if err != nil {
-		return nil, err
-	}
-
-	a.recordBytes()
-	body := observedReader{incoming.Body, a.recordBytes}
-	result := &response{endpoint: a.target.endpoint, sentAt: a.start, status: incoming.StatusCode, header: incoming.Header}
-	if timeMs, err := strconv.ParseInt(incoming.Header.Get(headerClusterTime), 10, 64); err == nil {
-		result.clusterTimeMs = timeMs
-	}
-
-	// The attempt's context closes the body of a stream, whether the stream opens or not.
-	isSuccess := incoming.StatusCode >= 200 && incoming.StatusCode < 300
-	if isSuccess && r.streamContext != nil {
-		result.stream, err = openEventStream(body, a.cancel)
-		return result, err
-	}
-
-	defer incoming.Body.Close()
-	data, err := io.ReadAll(body)
-	if err != nil {
-		return nil, err
-	}
-
-	switch {
-	case !isSuccess:
-		var refusal problem
-		if json.Unmarshal(data, &refusal) != nil {
-			refusal = problem{}
+// connect returns a new connection.
+func (a *attempt) connect() (*connection, error) {
+	e := a.endpoint
+	if a.startedAt().IsZero() {
+		if e.host.name.isOutdated(e.host.client.system.now()) {
+			e.host.name.awaitLookup(a.hedgeDelay, a.canceled)
 		}
-		result.refusal = refusal.toError(incoming.StatusCode, incoming.Header)
-	case r.decode != nil:
-		result.body, err = r.decode(data)
+		if a.isCanceled() || !e.start(a) {
+			return nil, errAddressRemoved
+		}
+		a.wake.send()
+	}
+
+	ctx, stopDial := context.WithCancel(e.host.client.lifetime)
+	dialed := make(chan dialResult, 1)
+	go func() {
+		defer stopDial()
+		conn, err := e.dial(ctx)
+		dialed <- dialResult{conn, err}
+	}()
+
+	select {
+	case result := <-dialed:
+		if result.err == nil {
+			go result.conn.monitor(e)
+		}
+		return result.conn, result.err
+	case <-a.canceled:
+		a.abandonDial(dialed, stopDial)
+		return nil, errAttemptCanceled
+	}
+}
+
+type dialResult struct {
+	conn *connection
+	err  error
+}
+
+// abandonDial lets a dial continue for the pool, which calls that are shorter than a dial could never fill otherwise.
+// The dial needs a slot for that, so a silent node cannot collect more dials than the connection limit.
+func (a *attempt) abandonDial(dialed <-chan dialResult, stopDial func()) {
+	e, system := a.endpoint, a.endpoint.host.client.system
+	if !a.hasSlot && !e.takeSlot() {
+		stopDial()
+		if result := <-dialed; result.err == nil {
+			result.conn.close()
+		}
+		return
+	}
+
+	a.hasSlot = false
+	timer := system.at(system.now().Add(dialGrace), stopDial)
+	go func() {
+		defer timer.Stop()
+		e.release((<-dialed).conn)
+	}()
+}
+
+// use sends the request. Afterwards, the connection belongs to the pool or to the stream of a watch, or is closed.
+func (a *attempt) use(conn *connection) (*response, error) {
+	if a.isConnected = a.setConnection(conn); !a.isConnected {
+		conn.close()
+		return nil, errAttemptCanceled
+	}
+
+	result, isReusable, err := a.exchange(conn)
+	switch {
+	case err == nil && result.stream != nil:
+	case err == nil && isReusable && a.setConnection(nil) && (a.hasSlot || a.endpoint.takeSlot()):
+		a.hasSlot = false
+		a.endpoint.release(conn)
+	default:
+		conn.close()
 	}
 	return result, err
 }
 
-func (c *Client) httpRequest(ctx context.Context, r *request, to *endpoint) (*http.Request, error) {
-	// net/http replays a GET, or a request with an idempotency key, if a reused connection breaks. That would hide
-	// an attempt from the outcome, and repeat a read with ?fill=. It never replays a body that it cannot rewind,
-	// so every request gets one. The encoding "identity" sends an empty body as no body.
-	outgoing, err := http.NewRequestWithContext(ctx, r.method, to.base+r.path, io.NopCloser(bytes.NewReader(r.body)))
-	if err != nil {
-		return nil, err
-	}
-	outgoing.ContentLength = int64(len(r.body))
-	if len(r.body) == 0 {
-		outgoing.TransferEncoding = []string{"identity"}
-	}
+// setConnection sets the connection that cancel closes. It returns false if the attempt is already cancelled.
+func (a *attempt) setConnection(conn *connection) bool {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
 
-	outgoing.URL.RawQuery = r.query.Encode()
-	outgoing.Header = r.header.Clone()
-	if to.clusterID != "" {
-		outgoing.Header.Set(headerClusterID, to.clusterID)
-	}
-	if r.token.reveal != nil {
-		outgoing.Header.Set("Authorization", "Bearer "+r.token.reveal())
-	}
-	return outgoing, nil
+	a.conn = conn
+	return !a.isCanceled()
 }
 
-// isRejectedCertificate reports whether either side has refused the other's certificate, which no retry changes.
-func isRejectedCertificate(err error) bool {
-	// In TLS 1.3, the server's alert arrives after the client has finished its handshake. crypto/tls does not export
-	// the type of an alert, so only its text shows the reason.
-	var alert *net.OpError
-	if errors.As(err, &alert) && alert.Op == "remote error" {
-		return strings.Contains(alert.Err.Error(), "certificate")
-	}
+// cancel interrupts an attempt that has left the queue, or ends its stream.
+func (a *attempt) cancel() {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
 
-	return errors.As(err, new(x509.UnknownAuthorityError)) || errors.As(err, new(x509.HostnameError)) ||
-		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.SystemRootsError))
+	if a.isCanceled() {
+		return
+	}
+	close(a.canceled)
+	if a.conn != nil {
+		a.conn.close()
+	}
 }
+
+// cancelWith blocks until the attempt is cancelled, and cancels it when the context ends.
+func (a *attempt) cancelWith(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+		a.cancel()
+	case <-a.canceled:
+	}
+}
+
+func (a *attempt) isCanceled() bool {
+	select {
+	case <-a.canceled:
+		return true
+	default:
+		return false
+	}
+}
+
+func (a *attempt) setStart(now time.Time) {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	a.start = now
+}
+
+func (a *attempt) startedAt() time.Time {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return a.start
+}
+
+func (a *attempt) lastBytesAt() time.Time {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return a.lastBytes
+}
+
+// recordBytes ends the silence of the attempt, and returns the time.
+func (a *attempt) recordBytes() time.Time {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+
+	a.lastBytes = a.endpoint.host.client.system.now()
+	return a.lastBytes
+}
+
+// recordResponseBytes also ends the silence of the endpoint.
+func (a *attempt) recordResponseBytes() { a.endpoint.recordResponseBytes(a, a.recordBytes()) }

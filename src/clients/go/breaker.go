@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"errors"
+	"net/http"
 	"sync/atomic"
 	"time"
 )
@@ -44,7 +45,9 @@ func (c *Client) hasOutage(key string) bool {
 	if b.isProbing.CompareAndSwap(false, true) {
 		go func() {
 			defer b.isProbing.Store(false)
-			_, err := c.Get(c.lifetime, key)
+			r := c.keyRequest(classRead, http.MethodGet, key)
+			r.isBackground = true
+			_, err := fetch[entryBody](c.lifetime, c, r)
 			b.record(err)
 			sleep(c.lifetime, backoffMax)
 		}()

@@ -4,7 +4,7 @@
 // write's idempotency key, which every other attempt would get too.
 //
 // Hedges are paid from a budget that all calls of the client share. An endpoint that has failed is avoided:
-// all calls prefer others for a while. The request's class determines whether it may be hedged or retried
+// all calls prefer others until it has recovered. The request's class determines whether it may be hedged or retried
 // at all.
 
 package quorate
@@ -12,43 +12,38 @@ package quorate
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
-	"sort"
 	"time"
 )
 
-// target is an endpoint, with what one call has done there.
-type target struct {
-	*endpoint
-	inFlight int
-	tried    int
-	// notBefore is the end of the wait that a 503 has requested.
-	notBefore time.Time
-	// isExcluded marks an endpoint that has rejected a certificate, or belongs to another cluster.
-	isExcluded bool
-}
-
 // call sends the attempts of one request until one of them settles it. Only the caller's goroutine uses it.
 type call struct {
-	client   *Client
-	request  *request
-	timeout  time.Duration
-	start    time.Time
-	deadline time.Time
+	client  *Client
+	request *request
+	timing
+
+	// hosts is the order of preference, and targets has their current endpoints. favorite precedes that order.
+	hosts    []*host
 	targets  []*target
+	favorite *endpoint
+	// lacksAddress is set while a given name has no address.
+	lacksAddress bool
 
 	// inFlight is ordered by age. running also counts the attempts that were cancelled and have not ended yet.
 	// attempts and hedges count all that were sent.
-	inFlight  []*attempt
-	running   int
-	ended     chan *attempt
-	attempts  int
-	hedges    int
-	lastStart time.Time
+	inFlight []*attempt
+	running  int
+	ended    chan *attempt
+	attempts int
+	hedges   int
+	// wake interrupts the wait of the call, which then checks its timers and its queued attempt.
+	wake signal
 
-	// needsAttempt is set at the start, and after a transient failure. Only an attempt at a target that was
-	// tried before waits for backoffUntil, and backoffs counts those attempts.
-	needsAttempt bool
+	// needed is the kind of the attempt that is due, or empty. It is set at the start, after a transient failure, and
+	// when an attempt moves. Only a retry at a target that was tried before waits for backoffUntil, and backoffs counts
+	// those retries.
+	needed       AttemptKind
 	backoffs     int
 	backoffUntil time.Time
 	// notBefore is the end of the wait that a refusal other than a 503 has requested.
@@ -63,29 +58,27 @@ type call struct {
 	// attempt may have reached a node.
 	probeErr *Error
 	wasSent  bool
+	// wasQueued is set if an attempt was cancelled in the queue for a connection.
+	wasQueued bool
 	// mayBeApplied is set once any attempt has the outcome unknown.
 	mayBeApplied bool
 }
 
-func (c *Client) newCall(r *request, timeout time.Duration) *call {
-	endpoints := r.endpoints
-	if endpoints == nil {
-		endpoints = c.preference(r.routingKey)
+func (c *Client) newCall(r *request, times timing) *call {
+	created := &call{
+		client: c, request: r, timing: times, ended: make(chan *attempt), wake: newSignal(), needed: AttemptFirst,
 	}
-	targets := make([]*target, len(endpoints))
-	for i, e := range endpoints {
-		targets[i] = &target{endpoint: e}
+	if r.endpoints == nil {
+		created.hosts = c.preference(r.routingKey)
 	}
-
-	return &call{
-		client: c, request: r, timeout: timeout, start: time.Now(), targets: targets,
-		ended: make(chan *attempt), needsAttempt: true,
+	for _, e := range r.endpoints {
+		created.targets = append(created.targets, &target{endpoint: e})
 	}
+	return created
 }
 
-// run makes the call. ctx must have the call's deadline. No attempt is running when run returns.
+// run makes the call. No attempt is running when run returns.
 func (c *call) run(ctx context.Context) (*response, error) {
-	c.deadline, _ = ctx.Deadline()
 	c.client.budget.startCall()
 	defer c.client.budget.endCall()
 
@@ -105,50 +98,59 @@ func (c *call) run(ctx context.Context) (*response, error) {
 // awaitSettlement returns a success or a stored refusal, or nil if the call must end without one.
 func (c *call) awaitSettlement(ctx context.Context) *response {
 	for ctx.Err() == nil && c.client.lifetime.Err() == nil {
+		// The channel is taken first, so that the call cannot miss a lookup that ends while it advances.
+		lookupEnded := c.client.names.nextLookupEnd()
 		wakeAt, ok := c.advance(ctx)
 		if !ok {
 			return nil
 		}
 
-		timer := time.NewTimer(time.Until(wakeAt))
+		var ended *attempt
+		timer := c.client.system.at(earlier(wakeAt, c.deadline), c.wake.send)
 		select {
-		case a := <-c.ended:
-			if c.settles(a) {
-				timer.Stop()
-				return a.response
-			}
-		case <-timer.C:
+		case ended = <-c.ended:
+		case <-c.wake:
+		case <-lookupEnded:
 		case <-ctx.Done():
 		case <-c.client.lifetime.Done():
 		}
 		timer.Stop()
+
+		if ended != nil && c.settles(ended) {
+			return ended.response
+		}
 	}
 	return nil
 }
 
 // advance sends the attempt that is due, if any. It returns when to check again, or false if the call is over.
 func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
-	now := time.Now()
+	now := c.client.system.now()
 	if !now.Before(c.deadline) {
 		return now, false
 	}
+
+	c.leaveQueues(now)
 	if !c.stopAt.IsZero() {
 		return c.stopAt, len(c.inFlight) > 0 && now.Before(c.stopAt)
 	}
-	if !c.needsAttempt {
+	if c.needed == "" {
 		return c.handleSilence(now)
 	}
 
+	c.client.startBackgroundWork(now)
 	ranked, readyAt := c.rank(now)
-	if len(ranked) > 0 && ranked[0].tried > 0 {
-		readyAt = later(readyAt, c.backoffUntil)
-	}
-	if len(ranked) == 0 || readyAt.After(now) {
-		return readyAt, len(c.inFlight) > 0 || readyAt.Before(c.deadline)
+	if len(ranked) == 0 {
+		lookupAt, isLookingUp := c.nextLookup()
+		readyAt = earlier(readyAt, later(lookupAt, c.notBefore))
+		return readyAt, len(c.inFlight) > 0 || readyAt.Before(c.deadline) || (isLookingUp && c.notBefore.Before(c.deadline))
 	}
 
 	next := ranked[0]
-	if next.tried > 0 {
+	if next.tried > 0 && c.needed == AttemptRetry {
+		if now.Before(c.backoffUntil) {
+			return c.backoffUntil, len(c.inFlight) > 0 || c.backoffUntil.Before(c.deadline)
+		}
 		c.backoffs++
 	}
 	if c.request.class.needsProbe() {
@@ -156,124 +158,110 @@ func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
 			return now, false
 		}
 	}
-	c.needsAttempt = false
-	if c.attempts == 0 {
-		c.send(next, AttemptFirst)
-	} else {
-		c.send(next, AttemptRetry)
-	}
+
+	c.send(next, c.needed)
+	c.needed = ""
 	return c.handleSilence(now)
+}
+
+// leaveQueues withdraws each queued attempt that must not be sent, or that has a better endpoint to move to.
+func (c *call) leaveQueues(now time.Time) {
+	for i := len(c.inFlight) - 1; i >= 0; i-- {
+		a := c.inFlight[i]
+		if !a.startedAt().IsZero() {
+			continue
+		}
+
+		if (!c.stopAt.IsZero() || c.shouldLeave(a.target, now)) && a.endpoint.dequeue(a) {
+			c.running--
+			c.remove(a)
+			c.recordWithdrawal(a)
+		}
+	}
+}
+
+// recordWithdrawal lets the call repeat an attempt that has never started, as if that one had not existed.
+func (c *call) recordWithdrawal(a *attempt) {
+	a.target.tried--
+	if c.request.class == classFillRead {
+		c.stopAt = c.client.system.now()
+	} else if c.needed == "" {
+		c.needed = a.kind
+	}
 }
 
 // handleSilence hedges if all attempts have been silent for long enough. Its results are those of advance.
 func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
+	// The time in a queue is not silence. The call only needs to notice when that endpoint becomes avoided.
+	for _, a := range c.inFlight {
+		if a.startedAt().IsZero() {
+			return a.endpoint.nextSilenceCheck(now), true
+		}
+	}
+
 	// A read that requests the lease for loading a key has only one attempt, so silence ends the call.
 	if c.request.class == classFillRead {
 		limit := c.silentSince().Add(fillSilenceMax)
-		if !now.Before(limit) {
-			c.avoidSilentEndpoints()
-		}
 		return limit, now.Before(limit)
 	}
 	if !c.request.class.isHedged() {
 		return c.deadline, true
 	}
 
-	delay := c.client.options.HedgeDelay
-	if due := c.silentSince().Add(delay); now.Before(due) {
+	if due := c.silentSince().Add(c.hedgeDelay); now.Before(due) {
 		return due, true
 	}
-	if ranked, readyAt := c.rank(now); len(ranked) == 0 {
+	c.client.startBackgroundWork(now)
+	ranked, readyAt := c.rank(now)
+	if len(ranked) == 0 {
 		return readyAt, true
 	}
 
 	// Without budget, a call that has used half of its time may still force a hedge, so that it does not fail
 	// only because of the budget. The client forces at most one in each delay.
 	isForced := !c.client.budget.take()
-	if isForced && (now.Sub(c.start) < c.timeout/2 || !c.client.budget.force(now, delay)) {
+	if isForced && (now.Sub(c.start) < c.timeout/2 || !c.client.budget.force(now, c.client.options.HedgeDelay)) {
 		return now.Add(budgetPollInterval), true
 	}
 
-	// The endpoints are ranked again, because those that are silent are now avoided.
-	c.avoidSilentEndpoints()
-	if ranked, _ := c.rank(now); len(ranked) > 0 {
-		c.hedges++
-		c.send(ranked[0], AttemptHedge).isForced = isForced
-	}
-	return c.silentSince().Add(delay), true
+	c.hedges++
+	c.send(ranked[0], AttemptHedge).isForced = isForced
+	return c.handleSilence(now)
 }
 
 // silentSince returns the moment from which the silence counts. It is in the future while a node may still be
 // waiting on purpose, or receiving a large body.
-func (c *call) silentSince() time.Time {
-	upload := time.Duration(len(c.request.body)) * time.Second / bodyBytesPerSecond
-	since := c.lastStart.Add(c.request.wait + upload)
+func (c *call) silentSince() (since time.Time) {
 	for _, a := range c.inFlight {
-		lastBytes := time.Duration(a.lastBytes.Load())
+		lastBytes := a.lastBytesAt()
 
 		// After the headers of a watch, the first cursor may come only with the first progress event.
-		if lastBytes > 0 && c.request.streamContext != nil {
-			lastBytes += watchProgress
+		if !lastBytes.IsZero() && c.request.streamContext != nil {
+			lastBytes = lastBytes.Add(watchProgress)
 		}
-		since = later(since, a.start.Add(lastBytes))
+		since = later(since, later(a.startedAt().Add(c.request.extension()), lastBytes))
 	}
 	return since
-}
-
-func (c *call) avoidSilentEndpoints() {
-	for _, a := range c.inFlight {
-		c.client.avoid(a.target.endpoint)
-	}
-}
-
-// rank returns the targets that may get an attempt now, with the best one first. If there is none, readyAt is the
-// time at which there will be one, or the deadline.
-func (c *call) rank(now time.Time) (ranked []*target, readyAt time.Time) {
-	readyAt = c.deadline
-	isAvoided := make(map[*target]bool, len(c.targets))
-	for _, t := range c.targets {
-		if t.isExcluded || !t.isTrusted() {
-			continue
-		}
-
-		notBefore := later(t.notBefore, c.notBefore)
-		if notBefore.Before(readyAt) {
-			readyAt = notBefore
-		}
-		if !notBefore.After(now) {
-			ranked = append(ranked, t)
-			isAvoided[t] = t.isAvoided(now)
-		}
-	}
-
-	sort.SliceStable(ranked, func(i, j int) bool {
-		a, b := ranked[i], ranked[j]
-		if a.inFlight != b.inFlight {
-			return a.inFlight < b.inFlight
-		}
-		if isAvoided[a] != isAvoided[b] {
-			return isAvoided[b]
-		}
-		return a.tried < b.tried
-	})
-	return ranked, readyAt
 }
 
 // probe requests /readyz, and returns the first of the targets that responds, or nil if none does. A request that
 // cannot be hedged is sent there, so that it does not go to a node that has already stopped.
 func (c *call) probe(ctx context.Context, targets []*target) *target {
-	endpoints := make([]*endpoint, len(targets))
-	for i, t := range targets {
-		endpoints[i] = t.endpoint
-	}
-
-	responder, err := c.client.probe(ctx, endpoints)
-	for _, t := range targets {
-		if t.endpoint == responder {
-			return t
+	var responder *endpoint
+	var err error
+	if c.needed == AttemptFirst {
+		responder, err = c.client.sharedProbe(ctx, c.request.routingKey, c.timing)
+	} else {
+		r := newProbe()
+		for _, t := range targets {
+			r.endpoints = append(r.endpoints, t.endpoint)
 		}
+		responder, err = c.client.probe(ctx, r, c.timing)
 	}
 
+	if err == nil {
+		return c.targetOf(responder)
+	}
 	if c.attempts == 0 {
 		errors.As(err, &c.probeErr)
 	}
@@ -284,30 +272,34 @@ func (c *call) send(to *target, kind AttemptKind) *attempt {
 	// The oldest attempt stays, because it is the most likely one to succeed if the whole cluster is slow.
 	if len(c.inFlight) == attemptsInFlightMax {
 		oldestHedge := c.inFlight[1]
-		oldestHedge.cancel()
+		c.cancel(oldestHedge)
 		c.remove(oldestHedge)
 	}
 
-	parent := c.request.streamContext
-	if parent == nil {
-		parent = context.Background()
-	}
-	ctx, cancel := context.WithCancel(parent)
-	a := &attempt{target: to, start: time.Now(), cancel: cancel}
+	a := newAttempt(c.request, to.endpoint, c.ended)
+	a.target, a.kind, a.hedgeDelay, a.wake = to, kind, c.hedgeDelay, c.wake
 
 	c.inFlight = append(c.inFlight, a)
-	c.lastStart = a.start
 	c.attempts++
 	c.running++
 	to.inFlight++
 	to.tried++
 
-	go func() {
-		a.response, a.err = c.client.exchange(ctx, c.request, a)
-		c.client.reportAttempt(ctx, c.request, a, kind)
-		c.ended <- a
-	}()
+	to.submit(a)
 	return a
+}
+
+func (c *call) cancel(a *attempt) {
+	if !a.endpoint.dequeue(a) {
+		a.cancel()
+		return
+	}
+
+	// A queued attempt has no goroutine that would report its end.
+	c.running--
+	c.wasQueued = true
+	a.err = errAttemptCanceled
+	a.report()
 }
 
 // remove returns the position that the attempt had among those in flight, or -1 if it was removed before.
@@ -330,8 +322,9 @@ func (c *call) settles(a *attempt) bool {
 		c.recordCancelled(a)
 		return false
 	}
-	if a.err != nil || a.response.stream == nil {
-		a.cancel()
+	if a.err == errAddressRemoved {
+		c.recordWithdrawal(a)
+		return false
 	}
 	if a.err != nil {
 		c.recordLoss(a)
@@ -340,10 +333,14 @@ func (c *call) settles(a *attempt) bool {
 
 	response := a.response
 	c.wasSent = true
-	c.updateHealth(response)
 	if response.clusterTimeMs != 0 {
-		c.client.clock.observe(response)
+		c.client.clock.observe(response, c.client.system.now())
 	}
+
+	if response.refusal == nil && c.request.merge != nil {
+		response.refusal = c.request.merge(response)
+	}
+	response.endpoint.recordResult(response.refusal)
 
 	if !c.isFinal(response) {
 		c.recordRefusal(a.target, response)
@@ -358,14 +355,6 @@ func (c *call) settles(a *attempt) bool {
 		c.client.budget.refund(c.hedges)
 	}
 	return true
-}
-
-func (c *call) updateHealth(response *response) {
-	if refusal := response.refusal; refusal != nil && refusal.transient && refusal.Status >= 500 {
-		c.client.avoid(response.endpoint)
-	} else {
-		response.endpoint.setAvoidedUntil(time.Time{})
-	}
 }
 
 // isFinal reports whether a response settles the call. If it does not, the response has a refusal afterwards.
@@ -383,20 +372,16 @@ func (c *call) isFinal(response *response) bool {
 	case c.request.class == classProbe:
 		response.refusal = &Error{Kind: ErrNotReady, Detail: "/readyz has no cluster time", transient: true}
 		return false
-	case c.request.merge != nil:
-		response.refusal = c.request.merge(response)
-		c.updateHealth(response)
-		return response.refusal == nil
 	}
 	return true
 }
 
 func (c *call) recordRefusal(from *target, response *response) {
-	refusal, now := response.refusal, time.Now()
+	refusal, now := response.refusal, c.client.system.now()
 	c.mayBeApplied = c.mayBeApplied || refusal.Outcome == ErrUnknownOutcome
 	// Only a discovered address has a clusterID. Another cluster now responds there, but other endpoints may
 	// serve.
-	if refusal.Kind == ErrMisdirected && from.clusterID != "" {
+	if refusal.Kind == ErrMisdirected && from.host.clusterID != "" {
 		from.setVerified(false)
 		from.isExcluded = true
 		refusal.transient = true
@@ -426,29 +411,29 @@ func (c *call) recordRefusal(from *target, response *response) {
 // recordLoss records an attempt that has ended without a well-formed response.
 func (c *call) recordLoss(a *attempt) {
 	c.lastErr = a.err
-	c.client.avoid(a.target.endpoint)
+	a.endpoint.avoid()
 	a.target.setVerified(false)
 
 	if isRejectedCertificate(a.err) {
 		a.target.isExcluded = true
-	} else if a.connected.Load() {
+	} else if a.isConnected {
 		c.wasSent, c.mayBeApplied = true, true
 	}
 	c.scheduleRetry()
 }
 
 func (c *call) recordCancelled(a *attempt) {
-	if a.connected.Load() {
+	if a.isConnected {
 		c.wasSent, c.mayBeApplied = true, true
 	}
 }
 
 func (c *call) scheduleRetry() {
-	now := time.Now()
+	now := c.client.system.now()
 	if c.request.class == classFillRead || (c.request.class == classVoterChange && c.mayBeApplied) {
 		c.stopAt = now
-	} else if !c.needsAttempt {
-		c.needsAttempt = true
+	} else if c.needed == "" {
+		c.needed = AttemptRetry
 		c.backoffUntil = now.Add(backoff(c.backoffs))
 	}
 }
@@ -456,7 +441,7 @@ func (c *call) scheduleRetry() {
 // cancelAttempts waits until the attempts have ended, because only then is it certain that one was never sent.
 func (c *call) cancelAttempts() {
 	for _, a := range c.inFlight {
-		a.cancel()
+		c.cancel(a)
 	}
 	for ; c.running > 0; c.running-- {
 		c.recordCancelled(<-c.ended)
@@ -476,15 +461,12 @@ func (c *call) failure(ctx context.Context) error {
 		failure = *c.refused.refusal
 	case c.probeErr != nil:
 		failure = *c.probeErr
-	case c.wasSent || (c.attempts == 0 && !time.Now().Before(c.deadline)):
+	case c.wasSent || (c.attempts == 0 && !c.lacksAddress && !c.client.system.now().Before(c.deadline)):
 		failure = Error{Kind: ErrTimeout, Detail: "no response has arrived", transient: true, cause: c.lastErr}
 	default:
-		failure = Error{Kind: ErrUnreachable, Detail: "no endpoint could be reached", cause: c.lastErr}
-		for _, t := range c.targets {
-			failure.transient = failure.transient || !t.isExcluded
-		}
+		failure = c.connectionFailure()
 	}
-	failure.atDeadline = failure.transient && (c.stopAt.IsZero() || !time.Now().Before(c.deadline))
+	failure.atDeadline = failure.transient && (c.stopAt.IsZero() || !c.client.system.now().Before(c.deadline))
 
 	switch {
 	case !c.request.class.isWrite():
@@ -495,6 +477,26 @@ func (c *call) failure(ctx context.Context) error {
 		failure.Outcome = ErrNotApplied
 	}
 	return &failure
+}
+
+// connectionFailure returns the error of a call that has sent nothing.
+func (c *call) connectionFailure() Error {
+	failure := Error{Kind: ErrUnreachable, Detail: "no endpoint could be reached", cause: c.lastErr}
+	if c.wasQueued && c.lastErr == nil {
+		failure.Detail = fmt.Sprintf("all %d connections were busy; make fewer concurrent calls, or raise "+
+			"Options.MaxConnections", c.client.options.MaxConnections)
+	}
+	for _, h := range c.hosts {
+		if failure.cause == nil && len(h.endpoints()) == 0 {
+			failure.cause = h.name.failure()
+		}
+	}
+
+	failure.transient = c.lacksAddress
+	for _, t := range c.targets {
+		failure.transient = failure.transient || !t.isExcluded
+	}
+	return failure
 }
 
 // interruption returns the error for a context that has ended, or for a closed client.

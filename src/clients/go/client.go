@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
-	"net/http"
 	"strings"
 	"time"
 )
@@ -26,10 +24,13 @@ type Options struct {
 	// context shortens it, and WithCallTimeout replaces it.
 	Timeout time.Duration
 	// HedgeDelay is the silence after which a call sends another attempt. The default is 300 ms. Raise it if the
-	// round trip to the cluster is longer than 100 ms.
+	// round trip to the cluster is longer than 100 ms. A short call hedges after a third of its time instead.
 	HedgeDelay time.Duration
 	// VoterTimeout replaces Timeout for AddVoter and RemoveVoter. The default is 60 seconds.
 	VoterTimeout time.Duration
+	// MaxConnections is the most connections to one address. The default is 64. Further attempts queue for a
+	// connection, except those of watches, waits, renewals, releases and probes.
+	MaxConnections int
 	// Discovery makes the client learn the other nodes, and send each call to a node that stores its key.
 	Discovery bool
 	// OnAttempt is called at the end of each attempt, for example to feed metrics. It must be safe for concurrent
@@ -39,15 +40,17 @@ type Options struct {
 
 // Client is a client of one namespace of one cluster. It is safe for concurrent use.
 type Client struct {
-	options   Options
-	given     []*endpoint
-	transport *http.Transport
+	options Options
+	given   []*host
+	system  system
 
 	// lifetime ends when the client is closed. Background work runs in it.
 	lifetime context.Context
 	close    context.CancelFunc
 
 	clock     clusterClock
+	probes    sharedProbes
+	names     hostNames
 	budget    hedgeBudget
 	discovery discovery
 	flights   flights
@@ -61,6 +64,10 @@ func New(options Options) (*Client, error) {
 		return nil, invalid("Timeout (%v), HedgeDelay (%v) and VoterTimeout (%v) must not be negative",
 			options.Timeout, options.HedgeDelay, options.VoterTimeout)
 	}
+	if options.MaxConnections < 0 {
+		return nil, invalid("MaxConnections is %d, but must be at least 1; leave it 0 for the default of %d",
+			options.MaxConnections, defaultMaxConnections)
+	}
 	if err := options.Token.check(); err != nil {
 		return nil, err
 	}
@@ -68,6 +75,9 @@ func New(options Options) (*Client, error) {
 	options.Timeout = orDefault(options.Timeout, defaultTimeout)
 	options.HedgeDelay = orDefault(options.HedgeDelay, defaultHedgeDelay)
 	options.VoterTimeout = orDefault(options.VoterTimeout, defaultVoterTimeout)
+	if options.MaxConnections == 0 {
+		options.MaxConnections = defaultMaxConnections
+	}
 	if options.Namespace == "" {
 		options.Namespace = "default"
 	}
@@ -80,7 +90,7 @@ func New(options Options) (*Client, error) {
 		defaultScheme = "https"
 	}
 
-	c := &Client{options: options}
+	c := &Client{options: options, system: realSystem()}
 	for _, text := range options.Endpoints {
 		base, err := parseEndpoint(text, defaultScheme)
 		if err != nil {
@@ -89,24 +99,9 @@ func New(options Options) (*Client, error) {
 		if options.TLS != nil && !strings.HasPrefix(base, "https:") {
 			return nil, invalid("the endpoint %q is not encrypted, but Options.TLS is set; use https", text)
 		}
-		if c.givenEndpoint(base) == nil {
-			c.given = append(c.given, &endpoint{base: base})
+		if c.givenHost(base) == nil {
+			c.given = append(c.given, c.newHost(base, ""))
 		}
-	}
-
-	// A bare transport follows no redirect, and uses no proxy. It speaks only HTTP/1.1, in which a cancelled
-	// attempt closes its connection, so that no later call is sent into a connection that has gone silent.
-	tlsConfig := options.TLS.Clone()
-	if tlsConfig != nil {
-		tlsConfig.NextProtos = nil
-	}
-	c.transport = &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
-		TLSClientConfig:     tlsConfig,
-		TLSHandshakeTimeout: connectTimeout,
-		MaxIdleConnsPerHost: idleConnectionsMax,
-		IdleConnTimeout:     idleTimeout,
-		DisableCompression:  true,
 	}
 
 	c.lifetime, c.close = context.WithCancel(context.Background())
@@ -117,7 +112,9 @@ func New(options Options) (*Client, error) {
 // are reported as lost, so release them first.
 func (c *Client) Close() {
 	c.close()
-	c.transport.CloseIdleConnections()
+	for _, h := range c.hosts() {
+		h.remove()
+	}
 }
 
 // String returns the endpoints and the namespace.
@@ -132,7 +129,7 @@ func (c *Client) String() string {
 // GoString returns the same text as String.
 func (c *Client) GoString() string { return c.String() }
 
-func (c *Client) givenEndpoint(base string) *endpoint {
+func (c *Client) givenHost(base string) *host {
 	for _, given := range c.given {
 		if given.base == base {
 			return given

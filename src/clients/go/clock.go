@@ -19,8 +19,7 @@ type clusterClock struct {
 
 // observe stores the cluster time of a response, unless the response was slow and there is a better sample.
 // An expired write casts doubt on the estimate, so its response always replaces it.
-func (c *clusterClock) observe(r *response) {
-	now := time.Now()
+func (c *clusterClock) observe(r *response, now time.Time) {
 	if now.Sub(r.sentAt) <= clockSampleMax || r.hasExpiredWrite() || c.needsSample(now) {
 		c.set(r.clusterTimeMs, r.sentAt)
 	}

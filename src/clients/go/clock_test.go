@@ -33,9 +33,9 @@ func TestSlowResponseReplacesTheEstimateOnlyIfAWriteHasExpired(t *testing.T) {
 		sentAt := time.Now().Add(-2 * clockSampleMax)
 		client.clock.set(1, sentAt)
 
-		call := client.newCall(newRequest(classWrite, http.MethodPost, "/"), time.Second)
-		test.response.endpoint, test.response.sentAt, test.response.clusterTimeMs = client.given[0], sentAt, 2
-		slow := &attempt{target: call.targets[0], start: sentAt, cancel: func() {}, response: &test.response}
+		call, to := client.newCall(newRequest(classWrite, http.MethodPost, "/"), timing{}), client.given[0].endpoints()[0]
+		test.response.endpoint, test.response.sentAt, test.response.clusterTimeMs = to, sentAt, 2
+		slow := &attempt{target: call.targetOf(to), response: &test.response}
 		call.inFlight = []*attempt{slow}
 		call.settles(slow)
 		equal(t, "the estimate after a slow "+name, client.clock.timeMs, test.expectedMs)

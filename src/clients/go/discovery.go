@@ -5,7 +5,6 @@
 package quorate
 
 import (
-	"context"
 	"net/http"
 	"strings"
 	"sync"
@@ -39,8 +38,9 @@ func (t topologyBody) isComplete() bool { return t.ClusterID != "" && isPrintabl
 // topology is what the client has learnt about the cluster. It is replaced as a whole, and never changed.
 type topology struct {
 	topologyBody
-	// endpoints has the nodes whose addresses are acceptable, by node id.
-	endpoints      map[uint64]*endpoint
+	// hosts has the nodes whose URLs are acceptable, by node id. allHosts also has the given ones.
+	hosts          map[uint64]*host
+	allHosts       []*host
 	everyNodeLeads bool
 }
 
@@ -84,24 +84,28 @@ func (c *Client) refreshTopologyIfDue() {
 }
 
 func (c *Client) refreshTopology() {
+	r := newRequest(classRead, http.MethodGet, "/v1/topology")
+	r.isBackground = true
+
 	// After a failure the client keeps what it knows, and the given endpoints serve in any case.
-	body, err := fetch[topologyBody](c.lifetime, c, newRequest(classRead, http.MethodGet, "/v1/topology"))
-	if err == nil {
-		c.discovery.topology.Store(c.newTopology(body))
-	}
-	known := c.discovery.topology.Load()
-	if known == nil {
-		return
+	if body, err := fetch[topologyBody](c.lifetime, c, r); err == nil {
+		previous, next := c.hosts(), c.newTopology(body)
+		c.discovery.topology.Store(next)
+		for _, h := range previous {
+			if !contains(next.allHosts, h) {
+				h.remove()
+			}
+		}
 	}
 
 	var verifications sync.WaitGroup
-	for _, e := range known.endpoints {
-		if !e.isTrusted() {
+	for _, h := range c.hosts() {
+		if h.clusterID != "" {
 			verifications.Add(1)
-			go func(e *endpoint) {
+			go func(h *host) {
 				defer verifications.Done()
-				c.verify(e)
-			}(e)
+				c.verify(h)
+			}(h)
 		}
 	}
 	verifications.Wait()
@@ -109,10 +113,10 @@ func (c *Client) refreshTopology() {
 
 func (c *Client) newTopology(body topologyBody) *topology {
 	// An address that is already known keeps its state, and a given endpoint needs no verification.
-	known := map[string]*endpoint{}
+	known := map[string]*host{}
 	if previous := c.discovery.topology.Load(); previous != nil && previous.ClusterID == body.ClusterID {
-		for _, e := range previous.endpoints {
-			known[e.base] = e
+		for _, h := range previous.hosts {
+			known[h.base] = h
 		}
 	}
 	needsTLS := false
@@ -128,7 +132,8 @@ func (c *Client) newTopology(body topologyBody) *topology {
 		}
 	}
 
-	next := &topology{topologyBody: body, endpoints: map[uint64]*endpoint{}, everyNodeLeads: true}
+	next := &topology{topologyBody: body, hosts: map[uint64]*host{}, everyNodeLeads: true}
+	next.allHosts = append(next.allHosts, c.given...)
 	for _, node := range body.Nodes {
 		next.everyNodeLeads = next.everyNodeLeads && leaders[node.ID]
 
@@ -137,25 +142,54 @@ func (c *Client) newTopology(body topologyBody) *topology {
 			continue
 		}
 		if known[base] == nil {
-			known[base] = &endpoint{base: base, clusterID: body.ClusterID}
+			known[base] = c.newHost(base, body.ClusterID)
 		}
-		next.endpoints[node.ID] = known[base]
+		next.hosts[node.ID] = known[base]
+		if !contains(next.allHosts, known[base]) {
+			next.allHosts = append(next.allHosts, known[base])
+		}
 	}
 	return next
 }
 
-// verify trusts a discovered address if it shows the cluster's id. The request has no token.
-func (c *Client) verify(e *endpoint) {
-	ctx, cancel := context.WithTimeout(c.lifetime, verificationTimeout)
-	defer cancel()
+// verify probes the addresses of a discovered host that have not shown the cluster's id yet.
+func (c *Client) verify(h *host) {
+	if len(h.endpoints()) == 0 {
+		h.name.awaitLookup(verificationTimeout, c.lifetime.Done())
+	}
 
-	a := &attempt{target: &target{endpoint: e}, start: time.Now()}
-	response, err := c.exchange(ctx, newRequest(classProbe, http.MethodGet, "/readyz"), a)
-	e.setVerified(err == nil && response.header.Get(headerClusterID) == e.clusterID)
+	var probes sync.WaitGroup
+	for _, e := range h.endpoints() {
+		if !e.isTrusted() && e.claimProbe() {
+			probes.Add(1)
+			go func(e *endpoint) {
+				defer probes.Done()
+				e.probe(verificationTimeout)
+			}(e)
+		}
+	}
+	probes.Wait()
 }
 
-// preference returns the endpoints in the order in which a call for this key, or for none, prefers them.
-func (c *Client) preference(key *string) []*endpoint {
+// hosts returns the given hosts and the discovered ones.
+func (c *Client) hosts() []*host {
+	if known := c.discovery.topology.Load(); known != nil {
+		return known.allHosts
+	}
+	return c.given
+}
+
+func contains[T comparable](items []T, wanted T) bool {
+	for _, item := range items {
+		if item == wanted {
+			return true
+		}
+	}
+	return false
+}
+
+// preference returns the hosts in the order in which a call for this key, or for none, prefers them.
+func (c *Client) preference(key *string) []*host {
 	known := c.discovery.topology.Load()
 	if known == nil {
 		return c.given
@@ -175,16 +209,14 @@ func (c *Client) preference(key *string) []*endpoint {
 	}
 	shuffle(nodes[len(nodes)-len(known.Nodes):])
 
-	var order []*endpoint
-	isListed := map[*endpoint]bool{}
-	add := func(e *endpoint) {
-		if e != nil && !isListed[e] {
-			isListed[e] = true
-			order = append(order, e)
+	var order []*host
+	add := func(h *host) {
+		if h != nil && !contains(order, h) {
+			order = append(order, h)
 		}
 	}
 	for _, node := range nodes {
-		add(known.endpoints[node])
+		add(known.hosts[node])
 	}
 	for _, given := range c.given {
 		add(given)

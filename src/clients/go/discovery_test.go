@@ -56,7 +56,7 @@ func TestDiscoveryNeverWeakensTLS(t *testing.T) {
 	body, err := decodeAs[topologyBody]([]byte(topologyOf("http://a:7070", "https://b:7070")))
 	succeeds(t, err)
 
-	endpoints := client.newTopology(body.(topologyBody)).endpoints
+	endpoints := client.newTopology(body.(topologyBody)).hosts
 	equal(t, "the number of addresses", len(endpoints), 1)
 	equal(t, "the address", endpoints[2].base, "https://b:7070")
 }

@@ -19,8 +19,9 @@ func (l *loading) load(ctx context.Context, found lookup) (Value, error) {
 
 	isAbsent := errors.Is(err, ErrAbsent)
 	if err != nil && !isAbsent {
-		// The end of this caller's context is no reason for the other callers to fail.
-		if ctx.Err() == nil {
+		// Neither the end of this caller's context nor the failure of another key is a reason for the other callers
+		// to fail.
+		if ctx.Err() == nil && err != errLoadSkipped {
 			f.end(flightResult{isShared: true, err: err})
 		} else {
 			f.end(flightResult{})
@@ -132,6 +133,7 @@ func (l *loading) release(ctx context.Context, token uint64) {
 
 func (l *loading) writeWithToken(ctx context.Context, method string, token uint64, body object) error {
 	r := l.client.keyRequest(classFillWrite, method, l.key)
+	r.isUrgent = method != http.MethodPut
 	r.header.Set(headerFill, strconv.FormatUint(token, 10))
 	if body != nil {
 		if err := r.setBody(body); err != nil {

@@ -1,9 +1,6 @@
 package quorate
 
-import (
-	"context"
-	"time"
-)
+import "time"
 
 // AttemptKind is the reason why a call has sent an attempt.
 type AttemptKind string
@@ -27,6 +24,9 @@ const (
 type Attempt struct {
 	// Endpoint is the base URL of the node or the load balancer.
 	Endpoint string
+	// Address is the IP address and the port, which distinguishes the addresses of one name.
+	Address string
+	// Duration includes the time in the queue for a connection.
 	Duration time.Duration
 	Kind     AttemptKind
 	Result   AttemptResult
@@ -36,17 +36,21 @@ type Attempt struct {
 	IsProbe bool
 }
 
-// reportAttempt passes an attempt that has ended to the application's hook. ctx is the context of that attempt.
-func (c *Client) reportAttempt(ctx context.Context, r *request, a *attempt, kind AttemptKind) {
-	if c.options.OnAttempt == nil {
+// report passes an attempt that has ended to the application's hook.
+func (a *attempt) report() {
+	c := a.endpoint.host.client
+	if c.options.OnAttempt == nil || a.request.isBackground || a.err == errAddressRemoved {
 		return
 	}
 
-	report := Attempt{Endpoint: a.target.base, Duration: time.Since(a.start), Kind: kind, IsProbe: r.class == classProbe}
+	report := Attempt{
+		Endpoint: a.endpoint.host.base, Address: a.endpoint.address, Duration: c.system.now().Sub(a.createdAt),
+		Kind: a.kind, IsProbe: a.request.class == classProbe,
+	}
 	switch {
 	case a.err == nil:
 		report.Result, report.Status = AttemptResponded, a.response.status
-	case ctx.Err() != nil:
+	case a.err == errAttemptCanceled:
 		report.Result = AttemptCanceled
 	default:
 		report.Result = AttemptFailed

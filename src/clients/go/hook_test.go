@@ -1,14 +1,11 @@
 package quorate
 
 import (
-	"context"
-	"net/http"
 	"sync"
 	"testing"
-	"time"
 )
 
-// recordAttempts returns a hook that appends each attempt, without its duration.
+// recordAttempts returns a hook that appends each attempt, without its duration and address.
 func recordAttempts(t *testing.T, attempts *[]Attempt) func(Attempt) {
 	var mutex sync.Mutex
 	return func(a Attempt) {
@@ -16,7 +13,8 @@ func recordAttempts(t *testing.T, attempts *[]Attempt) func(Attempt) {
 		defer mutex.Unlock()
 
 		equal(t, "whether the duration is positive", a.Duration > 0, true)
-		a.Duration = 0
+		equal(t, "the address", "http://"+a.Address, a.Endpoint)
+		a.Duration, a.Address = 0, ""
 		*attempts = append(*attempts, a)
 	}
 }
@@ -34,28 +32,6 @@ func TestHookReportsProbesFailuresAndRetries(t *testing.T) {
 		{Endpoint: broken.URL, Kind: AttemptFirst, Result: AttemptFailed},
 		{Endpoint: refusing.URL, Kind: AttemptRetry, Result: AttemptResponded, Status: 503},
 		{Endpoint: healthy.URL, Kind: AttemptRetry, Result: AttemptResponded, Status: 200},
-	})
-}
-
-func TestHookReportsAHedgeAndTheAttemptThatItCancels(t *testing.T) {
-	silent, healthy := newNode(t, staySilent), newNode(t, respond(200, counterResponse))
-	var attempts []Attempt
-	client := newClient(t, Options{OnAttempt: recordAttempts(t, &attempts)}, silent, healthy)
-
-	// The test supplies the time at which the hedge is due, so that a slow machine cannot cause a second hedge.
-	r := client.keyRequest(classRead, http.MethodGet, "n")
-	ctx, cancel := context.WithTimeout(background, 10*time.Hour)
-	defer cancel()
-	call := client.newCall(r, 10*time.Hour)
-	call.deadline, _ = ctx.Deadline()
-	call.advance(ctx)
-	call.handleSilence(time.Now().Add(2 * time.Hour))
-
-	_, err := call.run(ctx)
-	succeeds(t, err)
-	equal(t, "the attempts", attempts, []Attempt{
-		{Endpoint: healthy.URL, Kind: AttemptHedge, Result: AttemptResponded, Status: 200},
-		{Endpoint: silent.URL, Kind: AttemptFirst, Result: AttemptCanceled},
 	})
 }
 

@@ -6,11 +6,12 @@ import "time"
 // application, an attempt is one HTTP request for it, and a hedge is an extra attempt that is sent because the earlier
 // ones are silent.
 const (
-	defaultEndpoint     = "127.0.0.1:7070"
-	defaultPort         = "7070"
-	defaultTimeout      = 5 * time.Second
-	defaultHedgeDelay   = 300 * time.Millisecond
-	defaultVoterTimeout = time.Minute
+	defaultEndpoint       = "127.0.0.1:7070"
+	defaultPort           = "7070"
+	defaultTimeout        = 5 * time.Second
+	defaultHedgeDelay     = 300 * time.Millisecond
+	defaultVoterTimeout   = time.Minute
+	defaultMaxConnections = 64
 
 	// writeTimeoutMax caps the timeout of a write with an idempotency key, whose result the cluster stores only for a
 	// limited time.
@@ -38,12 +39,22 @@ const (
 	// server's default limit, so that a batch fits into a call's timeout and is cheap to repeat.
 	batchBytesMax = 1 << 20
 
-	// avoidFor is how long calls prefer other endpoints to one that has failed or been silent.
-	avoidFor = 5 * time.Second
+	// probeInterval is the least time between two background probes of an avoided endpoint, and before the first.
+	probeInterval = time.Second
+	// A background probe ends after probeTimeoutMin, or after probeHedgeDelays hedge delays if that is longer.
+	probeTimeoutMin  = time.Second
+	probeHedgeDelays = 3
+	// lookupInterval is the least time between the starts of two lookups of a host name.
+	lookupInterval = time.Second
+	// addressAgeMax is the age above which an address is looked up again before it is dialled.
+	addressAgeMax = 30 * time.Second
+
 	// backoffMin and backoffMax bound the delay between retries, which doubles. The actual wait is half to all of it.
 	backoffMin = 20 * time.Millisecond
 	backoffMax = 400 * time.Millisecond
 
+	// hedgeDelayMin is the least hedge delay that results from a short deadline.
+	hedgeDelayMin = 20 * time.Millisecond
 	// attemptsInFlightMax limits the concurrent attempts of one call.
 	attemptsInFlightMax = 8
 	// bodyBytesPerSecond is the assumed upload rate. The time for the upload does not count as silence.
@@ -74,6 +85,8 @@ const (
 	defaultLease     = 5 * time.Second
 	defaultLoadMax   = 5 * time.Minute
 	defaultAbsentTTL = time.Minute
+	// loadKeysMax is the most keys that GetOrLoadMany passes to one call of its loader.
+	loadKeysMax = 500
 	// leaseMax is the limit of LoadOptions.Lease.
 	leaseMax = time.Minute
 	// fillSilenceMax is the silence after which a request for the lease to load a key is given up.
@@ -84,10 +97,13 @@ const (
 	// operationPollInterval is how often a running change of voters is polled.
 	operationPollInterval = 100 * time.Millisecond
 
-	// Each call in flight needs a connection, and net/http would keep only two of them for each node.
-	idleConnectionsMax = 1024
-	// idleTimeout is how long an unused connection stays open.
+	// idleTimeout is the time after which an unused connection is no longer reused, because a firewall may have
+	// dropped it.
 	idleTimeout = 30 * time.Second
-	// connectTimeout limits the TCP connect, and separately the TLS handshake.
-	connectTimeout = 30 * time.Second
+	// dialGrace is how long a dial may outlive its attempt.
+	dialGrace = 2 * time.Second
+	// inlineBodyBytesMax is the largest body that is written before the client reads. It fits into a socket's buffer.
+	inlineBodyBytesMax = 16 << 10
+	// uploadEndWait is how long after a response the upload of a larger body may end, for its connection to be reused.
+	uploadEndWait = 50 * time.Millisecond
 )

@@ -62,12 +62,7 @@ func GetOrLoad[T any](
 			return Value{}, err
 		}
 
-		// A value that cannot be read again must not be stored, because every hit would fail.
-		value, err := valueOf(loaded)
-		if err == nil {
-			err = value.Decode(new(T))
-		}
-		return value, err
+		return storableValue(loaded)
 	}
 
 	value, err := l.run(ctx)
@@ -75,6 +70,15 @@ func GetOrLoad[T any](
 		err = value.Decode(&result)
 	}
 	return result, err
+}
+
+// storableValue refuses a value that cannot be read again, because every hit would fail.
+func storableValue[T any](loaded T) (Value, error) {
+	value, err := valueOf(loaded)
+	if err == nil {
+		err = value.Decode(new(T))
+	}
+	return value, err
 }
 
 // resolve checks the options, and fills in the defaults.
@@ -93,13 +97,17 @@ func (o *LoadOptions) resolve() error {
 	return checkUTF8("tag", o.Tags...)
 }
 
-// loading is one call of GetOrLoad.
+func (o LoadOptions) needsRefresh(entry Entry) bool { return entry.TTL != 0 && entry.TTL <= o.Refresh }
+
+// loading is one call of GetOrLoad, or one key of GetOrLoadMany.
 type loading struct {
 	client    *Client
 	key       string
 	options   LoadOptions
 	waitUntil time.Time
 	loader    func(context.Context) (Value, error)
+	// onBusy, if it is set, is called when the first read has found that another caller is loading the key.
+	onBusy func()
 }
 
 // lookup is what a read has found. The zero lookup means that another caller has the key's fill lease, which is the
@@ -120,6 +128,10 @@ func (l *loading) run(ctx context.Context) (Value, error) {
 
 	// Even if this client is loading the key, the caller tries to get the lease, because that load may have lost it.
 	found, err := l.read(ctx, 0)
+	if err == nil && found.isBusy() && l.onBusy != nil {
+		l.onBusy()
+	}
+
 	for err == nil && found.isBusy() {
 		if !time.Now().Before(l.waitUntil) {
 			detail := fmt.Sprintf("the key %q is still being loaded; retry, or raise LoadOptions.Wait", l.key)
@@ -218,7 +230,7 @@ func (l *loading) read(ctx context.Context, wait time.Duration) (found lookup, e
 
 		if err == nil {
 			entry := response.body.(entryBody).entry()
-			if entry.TTL != 0 && entry.TTL <= l.options.Refresh {
+			if l.options.needsRefresh(entry) {
 				if found, err := l.requestLease(ctx, response.endpoint, 0); err == nil {
 					return found, nil
 				}

@@ -45,9 +45,10 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 	}
 	l := &Lock{client: c, name: name, owner: owner, ttl: ttl}
 
+	// The first call does not wait, because a wait would delay its hedge, and a free lock needs none.
 	waitUntil := time.Now().Add(wait)
-	for {
-		start, err := l.acquire(ctx, time.Until(waitUntil))
+	for wait = 0; ; wait = time.Until(waitUntil) {
+		start, err := l.acquire(ctx, wait)
 		if err == nil {
 			l.ctx, l.cancel = context.WithCancel(c.lifetime)
 			go l.keepRenewed(start)
@@ -192,6 +193,7 @@ func (l *Lock) renewBefore(expiry time.Time) (time.Time, error) {
 
 func (l *Lock) renew(ctx context.Context) error {
 	r := l.request(http.MethodPut)
+	r.isUrgent = true
 	if err := r.setBody(object{"owner": l.owner, "ttl_ms": milliseconds(l.ttl), "fence": l.fence}); err != nil {
 		return err
 	}
@@ -202,6 +204,7 @@ func (l *Lock) renew(ctx context.Context) error {
 
 func (l *Lock) sendRelease() (wasOwner bool, err error) {
 	r := l.request(http.MethodDelete)
+	r.isUrgent = true
 	r.query.Set("owner", l.owner)
 
 	body, err := fetch[releasedBody](l.client.lifetime, l.client, r)

@@ -61,6 +61,10 @@ type request struct {
 	endpoints []*endpoint
 	// wait is the time for which a node may delay its response on purpose.
 	wait time.Duration
+	// isUrgent marks a renewal or a release, which must not queue behind other requests.
+	isUrgent bool
+	// isBackground marks a request that belongs to no call of the application, and so is not reported to the hook.
+	isBackground bool
 
 	// decode parses the body of a success. An error makes the response count as lost.
 	decode func([]byte) (any, error)
@@ -72,6 +76,16 @@ type request struct {
 
 func newRequest(class class, method, path string) *request {
 	return &request{class: class, method: method, path: path, query: url.Values{}, header: http.Header{}}
+}
+
+// obeysConnectionLimit reports whether the request counts towards Options.MaxConnections, and queues for a connection.
+func (r *request) obeysConnectionLimit() bool {
+	return !r.isUrgent && r.wait == 0 && r.streamContext == nil && r.class != classProbe
+}
+
+// extension is the time in which no response is expected, because the node waits on purpose or receives the body.
+func (r *request) extension() time.Duration {
+	return r.wait + time.Duration(len(r.body))*time.Second/bodyBytesPerSecond
 }
 
 // keyRequest returns a request for one key. A key that a proxy might normalise travels in a header.
@@ -173,14 +187,33 @@ func (c *Client) timeoutOf(ctx context.Context, class class) time.Duration {
 	return timeout
 }
 
+// timing has the times of a call. A probe that precedes the call's attempts has the same ones.
+type timing struct {
+	start    time.Time
+	deadline time.Time
+	timeout  time.Duration
+	// hedgeDelay is the call's own, which is shorter than the client's if the call has little time.
+	hedgeDelay time.Duration
+}
+
+func (c *Client) timingOf(ctx context.Context, r *request) timing {
+	t := timing{start: c.system.now(), timeout: c.timeoutOf(ctx, r.class)}
+	t.deadline = t.start.Add(t.timeout + r.wait)
+	if deadline, ok := ctx.Deadline(); ok {
+		t.deadline = earlier(t.deadline, deadline)
+	}
+
+	third := (t.deadline.Sub(t.start) - r.wait) / 3
+	t.hedgeDelay = shorter(c.options.HedgeDelay, longer(third, hedgeDelayMin))
+	return t
+}
+
 // do makes a call. If a refusal has ended it, that response is returned with the error.
 func (c *Client) do(ctx context.Context, r *request) (*response, error) {
-	timeout := c.timeoutOf(ctx, r.class)
-	ctx, cancel := context.WithTimeout(ctx, timeout+r.wait)
-	defer cancel()
+	times := c.timingOf(ctx, r)
 
 	var err error
-	if r.token, err = c.options.Token.current(ctx); err != nil && r.class.isWrite() {
+	if r.token, err = c.options.Token.current(ctx, times.deadline); err != nil && r.class.isWrite() {
 		return nil, withOutcome(err, ErrNotApplied)
 	} else if err != nil {
 		return nil, err
@@ -188,55 +221,43 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 
 	// The node's own timeout is shorter, so that its refusal arrives before the deadline. A fill read or an
 	// invalidation is not hedged, so it gets only half, which leaves time for a second node.
-	serverTimeout := timeout / 5 * 4
+	serverTimeout := times.timeout / 5 * 4
 	if r.class == classFillRead || r.class == classInvalidation {
-		serverTimeout = timeout / 2
+		serverTimeout = times.timeout / 2
 	}
-	if r.class != classProbe {
-		r.query.Set("timeout", queryDuration(shorter(serverTimeout, serverTimeoutMax)))
-	}
+	r.query.Set("timeout", queryDuration(shorter(serverTimeout, serverTimeoutMax)))
 
 	c.refreshTopologyIfDue()
 	if r.class == classWrite {
-		return c.doIdempotent(ctx, r, timeout)
+		return c.doIdempotent(ctx, r, times)
 	}
-	return c.newCall(r, timeout).run(ctx)
+	return c.newCall(r, times).run(ctx)
 }
 
 // doIdempotent gives a write its idempotency key and its validity, and makes the call. The validity is the
 // cluster time (the cluster's replicated clock) after which no node may execute the write. If the estimate
 // of the cluster time is missing or outdated, a probe fetches it first.
-func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Duration) (*response, error) {
-	if c.clock.needsSample(time.Now()) {
-		if _, err := c.probe(ctx, c.preference(r.routingKey)); errors.Is(err, ErrCanceled) {
+func (c *Client) doIdempotent(ctx context.Context, r *request, times timing) (*response, error) {
+	call := c.newCall(r, times)
+	if c.clock.needsSample(c.system.now()) {
+		responder, err := c.sharedProbe(ctx, r.routingKey, times)
+		if errors.Is(err, ErrCanceled) {
 			return nil, withOutcome(err, ErrUnknownOutcome)
 		} else if err != nil {
 			return nil, withOutcome(err, ErrNotApplied)
 		}
+
+		// An early hedge of the probe leaves the silent endpoint unmarked, and a short call has no time for it again.
+		call.favorite = responder
 	}
 
 	key, err := randomID()
 	if err != nil {
 		return nil, err
 	}
-	deadline, _ := ctx.Deadline()
-	validUntilMs := c.clock.at(deadline) + validityMargin.Milliseconds()
+	validUntilMs := c.clock.at(times.deadline) + validityMargin.Milliseconds()
 	r.header.Set(headerIdempotency, key)
 	r.header.Set(headerValidUntil, strconv.FormatInt(validUntilMs, 10))
 
-	return c.newCall(r, timeout).run(ctx)
-}
-
-// probe returns the first of the endpoints that responds with the cluster time.
-func (c *Client) probe(ctx context.Context, endpoints []*endpoint) (*endpoint, error) {
-	r := newRequest(classProbe, http.MethodGet, "/readyz")
-	r.endpoints = endpoints
-
-	// A probe has no timeout of its own, because it is a part of the call that needs it.
-	deadline, _ := ctx.Deadline()
-	response, err := c.newCall(r, shorter(c.options.Timeout, time.Until(deadline))).run(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return response.endpoint, nil
+	return call.run(ctx)
 }

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -33,6 +34,8 @@ type fakeNode struct {
 	*httptest.Server
 	mutex            sync.Mutex
 	requests, probes []received
+	// notReady makes /readyz respond with 503.
+	notReady atomic.Bool
 }
 
 func newNode(t *testing.T, handlers ...http.HandlerFunc) *fakeNode {
@@ -46,6 +49,9 @@ func newNode(t *testing.T, handlers ...http.HandlerFunc) *fakeNode {
 		handler := respond(200, "", headerClusterTime, fakeClusterTime, headerClusterID, "ours")
 		if r.URL.Path == "/readyz" {
 			node.probes = append(node.probes, request)
+			if node.notReady.Load() {
+				handler = refuse(503, ErrNotReady, "")
+			}
 		} else {
 			handler = handlers[len(handlers)-1]
 			if len(node.requests) < len(handlers) {
@@ -64,6 +70,12 @@ func (n *fakeNode) received() []received {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	return append([]received{}, n.requests...)
+}
+
+func (n *fakeNode) probeCount() int {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return len(n.probes)
 }
 
 // respond returns a handler with a fixed response. The headers are pairs of a name and a value.

@@ -27,6 +27,13 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
 func orDefault(value, fallback time.Duration) time.Duration {
 	if value == 0 {
 		return fallback

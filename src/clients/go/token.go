@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"errors"
+	"time"
 )
 
 // Token is a credential. No format verb and no encoder shows it, even inside another struct.
@@ -38,11 +39,13 @@ func (t Token) check() error {
 
 // current returns a token with a fixed secret, for all attempts of one call. The cluster knows an idempotency key
 // only for one user, so it would apply a write again if a retry had another token.
-func (t Token) current(ctx context.Context) (Token, error) {
+func (t Token) current(ctx context.Context, deadline time.Time) (Token, error) {
 	if t.source == nil {
 		return t, nil
 	}
 
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
 	secret, err := t.source(ctx)
 	if err != nil {
 		// If the function has used a client, the kind and the outcome of that error must not count for this call.

@@ -154,7 +154,7 @@ func (w *Watcher) open() error {
 func (w *Watcher) resume() {
 	w.source.stream.cancel()
 	if w.ctx.Err() == nil {
-		w.client.avoid(w.source.endpoint)
+		w.source.endpoint.avoid()
 	}
 
 	var refusal *Error

@@ -18,10 +18,11 @@ import (
 
 var errLoad = errors.New("the origin has failed")
 
-var originClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+// The limit keeps a burst of loads from using up the file descriptors that the client needs.
+var originClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true, MaxConnsPerHost: 256}}
 
-func (d *driver) getOrLoad(r request) (any, error) {
-	options := quorate.LoadOptions{
+func (d *driver) loadOptions(r request) quorate.LoadOptions {
+	return quorate.LoadOptions{
 		TTL:       duration(orElse(r.TTLMs, 0)),
 		Tags:      r.Tags,
 		AbsentTTL: zeroDisables(r.AbsentTTLMs),
@@ -31,6 +32,10 @@ func (d *driver) getOrLoad(r request) (any, error) {
 		Lease:     duration(d.config.LeaseMs),
 		LoadMax:   duration(d.config.LoadMaxMs),
 	}
+}
+
+func (d *driver) getOrLoad(ctx context.Context, r request) (any, error) {
+	options := d.loadOptions(r)
 
 	// JSON does not preserve the type of this value. The scenarios check that a miss returns it in the same
 	// form as a hit.
@@ -51,8 +56,20 @@ func (d *driver) getOrLoad(r request) (any, error) {
 	return value, err
 }
 
+func (d *driver) getOrLoadMany(ctx context.Context, r request) (any, error) {
+	keys := make([]string, len(r.Keys))
+	for i, key := range r.Keys {
+		keys[i] = string(key)
+	}
+
+	loader := func(_ context.Context, missing []string) (map[string]json.RawMessage, error) {
+		return d.loadMany(r.ID, missing)
+	}
+	return quorate.GetOrLoadMany(ctx, d.client, keys, d.loadOptions(r), loader)
+}
+
 // plainGet loads a missing key without a fill lease, which the scenarios use to show the race that a lease prevents.
-func (d *driver) plainGet(r request) (any, error) {
+func (d *driver) plainGet(ctx context.Context, r request) (any, error) {
 	var value json.RawMessage
 	entry, err := d.client.Get(ctx, string(r.Key))
 	if err == nil {
@@ -77,10 +94,22 @@ func zeroDisables(ms *int64) time.Duration {
 	return duration(orElse(ms, 0))
 }
 
-// load fetches the key from the origin, an HTTP server of the test that stands for the application's
-// database.
 func (d *driver) load(r request) (json.RawMessage, error) {
-	body, err := json.Marshal(object{"id": r.ID, "keys": []key{r.Key}})
+	values, err := d.loadMany(r.ID, []string{string(r.Key)})
+	if err == nil && values[string(r.Key)] == nil {
+		err = quorate.ErrAbsent
+	}
+	return values[string(r.Key)], err
+}
+
+// loadMany fetches keys from the origin, an HTTP server of the test that stands for the application's database. It
+// omits the keys that the origin does not have.
+func (d *driver) loadMany(id int64, missing []string) (map[string]json.RawMessage, error) {
+	keys := make([]key, len(missing))
+	for i, text := range missing {
+		keys[i] = key(text)
+	}
+	body, err := json.Marshal(object{"id": id, "keys": keys})
 	if err != nil {
 		return nil, err
 	}
@@ -97,14 +126,16 @@ func (d *driver) load(r request) (json.RawMessage, error) {
 	if err := json.NewDecoder(response.Body).Decode(&values); err != nil {
 		return nil, err
 	}
-	if value := values[string(r.Key)]; value != nil && string(value) != "null" {
-		return value, nil
+	for key, value := range values {
+		if string(value) == "null" {
+			delete(values, key)
+		}
 	}
-	return nil, quorate.ErrAbsent
+	return values, nil
 }
 
 // hitCost returns the median times of a read and of a hit of GetOrLoad, in microseconds.
-func (d *driver) hitCost(r request) (any, error) {
+func (d *driver) hitCost(ctx context.Context, r request) (any, error) {
 	var reads, hits []float64
 	for len(reads) == 0 || len(reads) < r.Count {
 		start := time.Now()
@@ -114,7 +145,7 @@ func (d *driver) hitCost(r request) (any, error) {
 		reads = append(reads, time.Since(start).Seconds()*1e6)
 
 		start = time.Now()
-		if _, err := d.getOrLoad(r); err != nil {
+		if _, err := d.getOrLoad(ctx, r); err != nil {
 			return nil, err
 		}
 		hits = append(hits, time.Since(start).Seconds()*1e6)

@@ -20,18 +20,19 @@ import (
 // config is the argument CONFIG. Origin is the URL of the test's server from which missing keys are loaded.
 // The other fields are options of the client or of its GetOrLoad.
 type config struct {
-	Origin       string   `json:"origin"`
-	Endpoints    []string `json:"endpoints"`
-	Namespace    string   `json:"namespace"`
-	Token        string   `json:"token"`
-	CAFile       string   `json:"ca_file"`
-	CertFile     string   `json:"cert_file"`
-	KeyFile      string   `json:"key_file"`
-	Discovery    bool     `json:"discovery"`
-	TimeoutMs    int64    `json:"timeout_ms"`
-	HedgeDelayMs int64    `json:"hedge_delay_ms"`
-	LeaseMs      int64    `json:"lease_ms"`
-	LoadMaxMs    int64    `json:"load_max_ms"`
+	Origin         string   `json:"origin"`
+	Endpoints      []string `json:"endpoints"`
+	Namespace      string   `json:"namespace"`
+	Token          string   `json:"token"`
+	CAFile         string   `json:"ca_file"`
+	CertFile       string   `json:"cert_file"`
+	KeyFile        string   `json:"key_file"`
+	Discovery      bool     `json:"discovery"`
+	TimeoutMs      int64    `json:"timeout_ms"`
+	HedgeDelayMs   int64    `json:"hedge_delay_ms"`
+	MaxConnections *int     `json:"max_connections"`
+	LeaseMs        int64    `json:"lease_ms"`
+	LoadMaxMs      int64    `json:"load_max_ms"`
 }
 
 type driver struct {
@@ -56,6 +57,12 @@ func newDriver(text string) (*driver, error) {
 		Timeout:    duration(d.config.TimeoutMs),
 		HedgeDelay: duration(d.config.HedgeDelayMs),
 	}
+	if limit := d.config.MaxConnections; limit != nil && *limit == 0 {
+		return nil, errors.New("max_connections is 0, which Options.MaxConnections would take for the default")
+	} else if limit != nil {
+		d.options.MaxConnections = *limit
+	}
+
 	if d.config.CAFile != "" {
 		certificates, err := os.ReadFile(d.config.CAFile)
 		if err != nil {

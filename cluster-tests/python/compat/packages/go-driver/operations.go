@@ -9,32 +9,47 @@ import (
 	"fmt"
 	"runtime"
 	"strconv"
+	"time"
 
 	"example.com/quorate"
 )
 
-var ctx = context.Background()
+// withoutDeadline keeps the values of a context, and so the timeout of each call, but never ends.
+type withoutDeadline struct{ context.Context }
+
+func (withoutDeadline) Deadline() (time.Time, bool) { return time.Time{}, false }
+func (withoutDeadline) Done() <-chan struct{}       { return nil }
+func (withoutDeadline) Err() error                  { return nil }
 
 func (d *driver) execute(r request) (any, error) {
+	ctx := context.Background()
+	if r.TimeoutMs != 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = quorate.WithCallTimeout(ctx, duration(r.TimeoutMs))
+		defer cancel()
+	}
+
 	switch r.Op {
 	case "kv_get", "kv_set", "kv_delete", "kv_cas", "kv_incr", "kv_touch":
-		return d.executeOnKey(r)
+		return d.executeOnKey(ctx, r)
 	case "kv_batch":
-		return d.batch(r)
+		return d.batch(ctx, r)
 	case "kv_txn":
-		return d.txn(r)
+		return d.txn(ctx, r)
 	case "kv_scan":
-		return d.scan(r)
+		return d.scan(ctx, r)
 	case "watch", "watch_next", "watch_close":
-		return d.executeOnWatch(r)
+		return d.executeOnWatch(ctx, r)
 	case "lock", "unlock", "lock_set", "await_lost":
-		return d.executeOnLock(r)
+		return d.executeOnLock(ctx, r)
 	case "get":
-		return d.getOrLoad(r)
+		return d.getOrLoad(ctx, r)
+	case "get_many":
+		return d.getOrLoadMany(ctx, r)
 	case "plain_get":
-		return d.plainGet(r)
+		return d.plainGet(ctx, r)
 	case "hit_cost":
-		return d.hitCost(r)
+		return d.hitCost(ctx, r)
 	case "invalidate":
 		return true, d.client.InvalidateTags(ctx, r.Tags...)
 	case "invalidate_prefix":
@@ -67,7 +82,7 @@ func (d *driver) execute(r request) (any, error) {
 	return nil, fmt.Errorf("the Go client has no operation %q", r.Op)
 }
 
-func (d *driver) executeOnKey(r request) (any, error) {
+func (d *driver) executeOnKey(ctx context.Context, r request) (any, error) {
 	key := string(r.Key)
 	switch r.Op {
 	case "kv_get":
@@ -105,7 +120,7 @@ func (d *driver) executeOnKey(r request) (any, error) {
 	return writtenReply(written), nil
 }
 
-func (d *driver) batch(r request) (any, error) {
+func (d *driver) batch(ctx context.Context, r request) (any, error) {
 	ops, err := opsOf(r.Operations)
 	if err != nil {
 		return nil, err
@@ -115,7 +130,7 @@ func (d *driver) batch(r request) (any, error) {
 	return resultReplies(r.Operations, results), err
 }
 
-func (d *driver) txn(r request) (any, error) {
+func (d *driver) txn(ctx context.Context, r request) (any, error) {
 	var txn quorate.Txn
 	for _, comparison := range r.Compare {
 		switch key := string(comparison.Key); {
@@ -197,7 +212,7 @@ func resultReplies(requests []request, results []quorate.Result) []object {
 	return replies
 }
 
-func (d *driver) scan(r request) (any, error) {
+func (d *driver) scan(ctx context.Context, r request) (any, error) {
 	entries := []object{}
 	scanner := d.client.Scan(ctx, quorate.ScanOptions{Prefix: string(r.Prefix), PageSize: r.PageSize})
 	for scanner.Next() {
@@ -216,9 +231,10 @@ func handleOf[T any](d *driver, r request) (T, error) {
 	return handle, nil
 }
 
-func (d *driver) executeOnWatch(r request) (any, error) {
+func (d *driver) executeOnWatch(ctx context.Context, r request) (any, error) {
 	if r.Op == "watch" {
-		watcher, err := d.client.Watch(ctx, string(r.Prefix))
+		// The context of a watch is its lifetime, which must outlast this request.
+		watcher, err := d.client.Watch(withoutDeadline{ctx}, string(r.Prefix))
 		if err == nil {
 			d.handles.Store(r.ID, watcher)
 		}
@@ -241,7 +257,7 @@ func (d *driver) executeOnWatch(r request) (any, error) {
 	return events, watcher.Err()
 }
 
-func (d *driver) executeOnLock(r request) (any, error) {
+func (d *driver) executeOnLock(ctx context.Context, r request) (any, error) {
 	if r.Op == "lock" {
 		lock, err := d.client.Lock(ctx, r.Name, duration(orElse(r.TTLMs, 30_000)), duration(orElse(r.WaitMs, 10_000)))
 		if err != nil {

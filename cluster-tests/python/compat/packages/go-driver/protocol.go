@@ -18,11 +18,12 @@ type object map[string]any
 // concurrent executions. Handle is the id of the request that created a lock or a watch. Count is a number
 // of watch events, or of timed reads. Lossy makes the loader return a value that JSON does not preserve.
 type request struct {
-	ID     int64  `json:"id"`
-	Op     string `json:"op"`
-	Copies int    `json:"copies"`
-	Handle int64  `json:"handle"`
-	Count  int    `json:"count"`
+	ID        int64  `json:"id"`
+	Op        string `json:"op"`
+	Copies    int    `json:"copies"`
+	Handle    int64  `json:"handle"`
+	Count     int    `json:"count"`
+	TimeoutMs int64  `json:"timeout_ms"`
 
 	Key       key             `json:"key"`
 	Keys      []key           `json:"keys"`
