@@ -64,14 +64,24 @@ class BaseCache:
         self._settings = functools.lru_cache(lambda **overrides: Settings(options, cast(Options, overrides)))
         self._settings()
 
+    def _backend_for(self, timeout: Duration | None) -> Backend:
+        return self._backend if timeout is None else self._backend.with_timeout(timeout)
+
     async def get_or_load(
-        self, key: Key, loader: Callable[[], Awaitable[T]], *, tags: Tags = (), **options: Unpack[Options]
+        self,
+        key: Key,
+        loader: Callable[[], Awaitable[T]],
+        *,
+        tags: Tags = (),
+        timeout: Duration | None = None,
+        **options: Unpack[Options],
     ) -> T:
         """Returns the cached value. On a miss, one caller in the cluster awaits its loader, and the others wait."""
         checked_key(key)
         settings = self._settings(**options)
+        backend = self._backend_for(timeout)
         outage = self._backend.outage() if settings.fail_open else None
-        reply: Any = outage or (await self._backend.read([key], settings))[0]
+        reply: Any = outage or (await backend.read([key], settings))[0]
         # A reply is an error, or the data and a fill token. The token 0 means a hit or a cached absence.
         if not isinstance(reply, Exception) and reply[1] == 0:
             try:
@@ -82,7 +92,7 @@ class BaseCache:
         async def load(_: list[Key]) -> dict[Key, T]:
             return {key: await loader()}
 
-        return cast(T, (await Read(self._backend, settings, load, lambda _: tags).resolve({key: reply}))[key])
+        return cast(T, (await Read(backend, settings, load, lambda _: tags).resolve({key: reply}))[key])
 
     async def get_or_load_many(
         self,
@@ -90,6 +100,7 @@ class BaseCache:
         loader: Callable[[list[K]], Awaitable[Mapping[K, T | None]]],
         *,
         tags: Tags | Callable[[K], Tags] = (),
+        timeout: Duration | None = None,
         **options: Unpack[Options],
     ) -> dict[K, T]:
         """Returns the values that exist. The loader receives the missing keys, and omits those that are absent."""
@@ -98,7 +109,7 @@ class BaseCache:
         tags_of = tags if callable(tags) else lambda _: common
         values: dict[Key, Any] = {}
         for start in range(0, len(distinct), _BATCH_KEYS_MAX):
-            read = Read(self._backend, self._settings(**options), loader, tags_of)
+            read = Read(self._backend_for(timeout), self._settings(**options), loader, tags_of)
             values |= await read.resolve(await read.request(distinct[start : start + _BATCH_KEYS_MAX]))
         return {key: values[key] for key in distinct if values[key] is not None}
 
@@ -124,14 +135,14 @@ class BaseCache:
 
         return decorate
 
-    async def invalidate(self, tags: Tags) -> None:
+    async def invalidate(self, tags: Tags, *, timeout: Duration | None = None) -> None:
         """Removes the values that have any of these tags. A failure always raises."""
-        if (distinct := distinct_tags(tags)) and (error := await self._backend.invalidate(distinct)):
+        if (distinct := distinct_tags(tags)) and (error := await self._backend_for(timeout).invalidate(distinct)):
             raise error
 
-    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10) -> Lock:
+    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10, timeout: Duration | None = None) -> Lock:
         """Returns a context manager. Entering it can raise LockTimeout, and leaving it LockLost."""
-        return Lock(self._backend, self._settings(), name, ttl, wait)
+        return Lock(self._backend_for(timeout), self._settings(), name, ttl, wait)
 
 
 class Cache(BaseCache):

@@ -6,6 +6,7 @@ from typing import Self, Unpack, cast
 from ._async_cache import BaseCache, Lock
 from ._http import api, many
 from ._http.backend import HttpBackend, load_options
+from ._http.drivers import AsyncioDriver
 from ._http.encoding import Put
 from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
 from ._http.transport import Transport
@@ -64,7 +65,7 @@ class Watch:
 
     async def aclose(self) -> None:
         """Ends the iteration, also in another task that is waiting for an event."""
-        await self._feed.close()
+        self._feed.end()
 
 
 class Client(BaseCache):
@@ -75,7 +76,8 @@ class Client(BaseCache):
 
     def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
         self._values = Values(options.get("serializer"))
-        self._transport = transport = Transport(HttpOptions(endpoints, options))
+        self._driver = AsyncioDriver()
+        self._transport = transport = Transport(HttpOptions(endpoints, options), self._driver)
         backend = HttpBackend(Runtime(), transport.options.timeout, lambda work: work(transport))
         super().__init__(backend, load_options(options, self._values))
 
@@ -90,7 +92,8 @@ class Client(BaseCache):
 
     async def aclose(self) -> None:
         """Closes the connections. Calls in flight and later calls raise Closed."""
-        await self._transport.close()
+        self._transport.close()
+        await self._driver.join()
 
     async def get(
         self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None

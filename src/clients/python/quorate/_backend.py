@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 from ._breaker import Breaker
 from ._errors import CacheUnavailable
-from ._options import Key, Settings
+from ._options import Duration, Key, Settings
 from ._runtime import Runtime
 
 # The stored data and the fill token, as in the reply to CACHE.GET. The token is 0 for a hit and for a key that is known
@@ -39,6 +39,10 @@ class Backend(ABC):
         self.block_seconds = block_seconds  # The longest time for which one request waits at the server.
         self.scope: Hashable = object()  # Backends with equal scopes share their loads.
         self.breaker = Breaker()
+
+    def with_timeout(self, timeout: Duration) -> "Backend":
+        """Returns a backend whose requests have this timeout, except renewals and releases."""
+        raise TypeError(f"invalid timeout {timeout!r}: only a call of a Client can have its own; omit it")
 
     def outage(self) -> CacheUnavailable | None:
         """Returns an error if the latest requests have failed. It then probes the cache in the background."""

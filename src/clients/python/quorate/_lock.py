@@ -78,7 +78,9 @@ class BaseLock:
             raise
         self.fence = reply
         self._expires_at = sent_at + self._ttl
-        self._runtime.spawn(self._renew(sent_at + self._ttl / 3))
+        # Without a thread for its renewal, the lock lasts for one TTL, and `check` reports its expiry.
+        if not self._runtime.spawn(self._renew(sent_at + self._ttl / 3)):
+            self._renewal_ended.set()
         self._runtime.spawn(self._watch_expiry())
 
     async def _attempt(self, wait_ms: int) -> int | None | Exception:

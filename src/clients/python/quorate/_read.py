@@ -8,7 +8,6 @@ process wait in the key's `Flight`, so that at most one of them waits at the ser
 import logging
 import math
 import os
-import threading
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -20,7 +19,7 @@ from ._errors import CacheUnavailable, DecodeError, WaitTimeout
 from ._options import Key, Settings, Tags, distinct_tags
 
 _log = logging.getLogger("quorate")
-# The keys whose loaders the current thread or task is running.
+# The keys that the current thread or task is loading or waiting for.
 _loading: ContextVar[frozenset[tuple[Hashable, Key]]] = ContextVar("quorate_loading", default=frozenset())
 
 
@@ -35,31 +34,30 @@ class Flight:
 
 
 class Flights:
-    """The flights of this process, by key and `scope`. Backends with equal scopes share their loads."""
+    """The flights of this process, by key and `scope`. Backends with equal scopes share their loads.
+
+    The table has no mutex, because a signal handler may start a load in the middle of another. Its keys contain the
+    process id, because a forked process lacks the threads that would end its parent's flights.
+    """
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
-        self._table: dict[tuple[Hashable, Key], Flight] = {}
+        self._table: dict[tuple[int, Hashable, Key], Flight] = {}
 
     def join(self, backend: Backend, key: Key) -> tuple[Flight, bool]:
         """Returns the key's flight, and whether this call created it."""
         created = Flight(backend.runtime.event())
-        with self._mutex:
-            flight = self._table.setdefault((backend.scope, key), created)
+        flight = self._table.setdefault((os.getpid(), backend.scope, key), created)
         return flight, flight is created
 
     def take(self, backend: Backend, key: Key, only: Flight | None = None) -> Flight:
         """Removes the key's flight, so that no more callers join it. Without one, returns an empty flight."""
-        with self._mutex:
-            flight = self._table.get((backend.scope, key))
-            found = flight is not None and only in (None, flight)
-            return self._table.pop((backend.scope, key)) if found else Flight(backend.runtime.event())
+        index = (os.getpid(), backend.scope, key)
+        # If another thread replaces `only` between these two steps, the new flight ends, and its callers read again.
+        flight = self._table.pop(index, None) if only in (None, self._table.get(index)) else None
+        return flight or Flight(backend.runtime.event())
 
 
 _flights = Flights()
-if hasattr(os, "register_at_fork"):
-    # A forked process lacks the threads that would end its flights and unlock the mutex.
-    os.register_at_fork(after_in_child=lambda: Flights.__init__(_flights))
 
 
 @dataclass
@@ -87,13 +85,14 @@ class Read:
         """Returns a value or None for each key, given the replies to the first reads."""
         keys = list(replies)
         deadline = None
+        own = _loading.get()
+        outer = _loading.set(own | {(self.backend.scope, key) for key in keys})
         try:
             while (failure := self._record(replies)) is None:
                 # Loading comes before waiting, so that overlapping batches cannot wait for each other.
                 if self.leases:
                     await self._load_and_fill()
-                # A loader that reads its own key would wait for itself.
-                own = _loading.get()
+                # A loader or a signal handler that reads the key of the call around it would wait for itself.
                 await self._load_uncached([k for k in keys if k not in self.values and (self.backend.scope, k) in own])
                 if not (pending := [key for key in keys if key not in self.values]):
                     return self.values
@@ -102,6 +101,7 @@ class Read:
                 if not any(isinstance(reply, Exception) for reply in replies.values()):
                     replies |= await self.request([k for k in pending if k not in self.values and k not in replies])
         finally:
+            _loading.reset(outer)
             await self._release()
         if not (self.settings.fail_open and isinstance(failure, CacheUnavailable)):
             raise failure

@@ -3,6 +3,7 @@ of `ThreadRuntime` block instead of suspending, so `run` can execute that logic 
 
 import asyncio
 import contextlib
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
@@ -18,6 +19,19 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     except StopIteration as finished:
         return cast(T, finished.value)
     raise AssertionError("a coroutine of the synchronous client was suspended")
+
+
+def start_thread(target: Callable[[], object]) -> bool:
+    """Starts a daemon thread, and returns False if none can start."""
+    # While the interpreter shuts down, a new thread never runs, and `start` would wait for it for ever.
+    if sys.is_finalizing():
+        return False
+
+    try:
+        threading.Thread(target=target, name="quorate", daemon=True).start()
+    except RuntimeError:
+        return False
+    return True
 
 
 class Runtime:
@@ -37,6 +51,7 @@ class Runtime:
         return bool(event.is_set())
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Starts background work. The result is false if the work was dropped, because no thread can start."""
         _tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(_tasks.discard)
         return task
@@ -47,16 +62,22 @@ class Runtime:
 
 
 class ThreadRuntime(Runtime):
-    event = threading.Event
+    @staticmethod
+    def event() -> threading.Event:
+        return threading.Event()  # It is looked up now, because a library such as gevent may have replaced it.
 
     async def complete(self, call: Any, seconds: float) -> Any:
         return call
 
     async def wait(self, event: Any, seconds: float | None) -> bool:
+        if seconds is None and sys.is_finalizing():  # The daemon thread that would set the event has been stopped.
+            seconds = 0
         return bool(event.wait(seconds))
 
-    def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
-        threading.Thread(target=run, args=(work,), name="quorate", daemon=True).start()
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> bool:
+        if not (has_started := start_thread(lambda: run(work))):
+            work.close()
+        return has_started
 
     async def shield(self, work: Coroutine[Any, Any, T]) -> T:
         return await work

@@ -57,14 +57,22 @@ class BaseCache:
     def __init__(self, backend: Backend, options: CacheOptions) -> None:
         self._cache = _async_cache.BaseCache(backend, options)
 
-    def get_or_load(self, key: Key, loader: Callable[[], T], *, tags: Tags = (), **options: Unpack[Options]) -> T:
+    def get_or_load(
+        self,
+        key: Key,
+        loader: Callable[[], T],
+        *,
+        tags: Tags = (),
+        timeout: Duration | None = None,
+        **options: Unpack[Options],
+    ) -> T:
         """Returns the cached value. On a miss, one caller in the cluster runs its loader, and the others wait.
 
         The loader runs in the calling thread. Its result is stored with `tags`, unless the key was written or
         invalidated meanwhile, and None is cached as an absence. This raises the loader's error, WaitTimeout if another
         caller is still loading after `wait`, or CacheUnavailable unless `fail_open` is set.
         """
-        return run(self._cache.get_or_load(key, _as_coroutine(loader), tags=tags, **options))
+        return run(self._cache.get_or_load(key, _as_coroutine(loader), tags=tags, timeout=timeout, **options))
 
     def get_or_load_many(
         self,
@@ -72,10 +80,11 @@ class BaseCache:
         loader: Callable[[list[K]], Mapping[K, T | None]],
         *,
         tags: Tags | Callable[[K], Tags] = (),
+        timeout: Duration | None = None,
         **options: Unpack[Options],
     ) -> dict[K, T]:
         """Returns the values that exist. The loader receives the missing keys, and omits those that are absent."""
-        return run(self._cache.get_or_load_many(keys, _as_coroutine(loader), tags=tags, **options))
+        return run(self._cache.get_or_load_many(keys, _as_coroutine(loader), tags=tags, timeout=timeout, **options))
 
     def cached(
         self, key: str | Callable[..., str], *, tags: Tags | Callable[..., Tags] = (), **options: Unpack[Options]
@@ -90,17 +99,17 @@ class BaseCache:
 
         return decorate
 
-    def invalidate(self, tags: Tags) -> None:
+    def invalidate(self, tags: Tags, *, timeout: Duration | None = None) -> None:
         """Removes the values that have any of these tags. A failure always raises."""
-        run(self._cache.invalidate(tags))
+        run(self._cache.invalidate(tags, timeout=timeout))
 
-    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10) -> Lock:
+    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10, timeout: Duration | None = None) -> Lock:
         """Returns a context manager that acquires the lock, renews it, and releases it.
 
         Entering it raises LockTimeout if the lock still has another owner after `wait`. Leaving it raises LockLost if
         the lock was lost. If the process fails, the lock expires after `ttl`.
         """
-        return Lock(self._cache._backend, self._cache._settings(), name, ttl, wait)
+        return Lock(self._cache._backend_for(timeout), self._cache._settings(), name, ttl, wait)
 
 
 class Cache(BaseCache):

@@ -1,13 +1,11 @@
 """The HTTP client for threads."""
 
-import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Self, Unpack, cast
 
-from ._errors import Closed
 from ._http import api, many
 from ._http.backend import HttpBackend, Work, load_options
-from ._http.bridge import Bridge
+from ._http.drivers import ThreadDriver
 from ._http.encoding import Put
 from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
 from ._http.transport import Transport
@@ -39,15 +37,17 @@ class Watch:
     It waits for as long as the cluster is unavailable, and raises a refusal that is not transient.
     """
 
-    def __init__(self, bridge: Bridge, prefix: Key, after: str | None, values: Values) -> None:
+    def __init__(self, driver: ThreadDriver, feed: Feed, values: Values) -> None:
+        self._driver = driver
+        self._feed = feed
         self._values = values
-        self._bridge = bridge
-        self._prefix = prefix
-        self._after = after
-        self._feed: Feed | None = None
+        self._was_opened = False
 
     def __enter__(self) -> Self:
-        self._bridge.run(self._open)
+        if self._was_opened:
+            raise RuntimeError("this watch has been used: call watch() for each `with` block")
+        self._was_opened = True
+        self._driver.run(self._feed.open())
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -57,30 +57,15 @@ class Watch:
         return self
 
     def __next__(self) -> Event:
-        if (event := self._bridge.run(self._next)) is None:
+        if not self._was_opened:
+            raise RuntimeError("this watch is not open: use `with client.watch(...) as changes`")
+        if (event := self._driver.run(self._feed.next())) is None:
             raise StopIteration
         return self._values.decode_event(event)
 
     def close(self) -> None:
         """Ends the iteration, also in another thread that is waiting for an event."""
-        with contextlib.suppress(Closed):
-            self._bridge.run(self._close)
-
-    async def _open(self, transport: Transport) -> None:
-        if self._feed is not None:
-            raise RuntimeError("this watch has been used: call watch() for each `with` block")
-        self._feed = Feed(transport, self._prefix, self._after)
-        await self._feed.open()
-
-    async def _next(self, transport: Transport) -> Event | None:
-        # A forked process has a new Transport, and must not read its parent's stream.
-        if self._feed is None or self._feed.transport is not transport:
-            raise RuntimeError("this watch is not open in this process: use `with client.watch(...) as changes`")
-        return await self._feed.next()
-
-    async def _close(self, transport: Transport) -> None:
-        if self._feed is not None and self._feed.transport is transport:
-            await self._feed.close()
+        self._feed.end()
 
 
 class Client(BaseCache):
@@ -94,23 +79,23 @@ class Client(BaseCache):
     interrupted write is unknown. A write with `lock` is fenced: it raises StaleFence if that lock has been lost.
     The `timeout` of a call replaces that of the client, and applies to each request of a scan or of many keys.
 
-    The client runs its requests on one background thread. It can be used after `fork`, with new connections.
+    A call runs in the calling thread or greenlet. The client can be used after `fork`, with new connections, and in a
+    signal handler, a `__del__` method or an exit handler.
     """
 
     def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
         self._values = Values(options.get("serializer"))
-        self._options = HttpOptions(endpoints, options)
-        self._bridge = bridge = Bridge(self._options)
+        self._driver = driver = ThreadDriver()
+        self._transport = transport = Transport(HttpOptions(endpoints, options), driver)
 
         async def execute(work: Work[Any]) -> Any:
-            return bridge.run(work)
+            return driver.run(work(transport))
 
-        super().__init__(
-            HttpBackend(ThreadRuntime(), self._options.timeout, execute), load_options(options, self._values)
-        )
+        backend = HttpBackend(ThreadRuntime(), transport.options.timeout, execute)
+        super().__init__(backend, load_options(options, self._values))
 
     def __repr__(self) -> str:
-        return f"quorate.Client({self._options.describe()})"
+        return f"quorate.Client({self._transport.options.describe()})"
 
     def __enter__(self) -> Self:
         return self
@@ -119,12 +104,12 @@ class Client(BaseCache):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections and ends the background thread. Calls in flight and later calls raise Closed."""
-        self._bridge.close()
+        """Closes the connections. Calls in flight and later calls raise Closed."""
+        self._transport.close()
 
     def get(self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None) -> Entry | None:
         """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""
-        entry = self._bridge.run(api.get, key, timeout, consistency)
+        entry = self._driver.run(api.get(self._transport, key, timeout, consistency))
         return entry and self._values.decode_entry(entry)
 
     def set(
@@ -156,13 +141,18 @@ class Client(BaseCache):
             if_absent=if_absent,
             if_present=if_present,
         )
-        return cast(Written, self._bridge.run(api.write, operation, api.Fence.of(lock), timeout))
+        return cast(Written, self._driver.run(api.write(self._transport, operation, api.Fence.of(lock), timeout)))
 
     def delete(
         self, key: Key, *, if_version: int | None = None, lock: Lock | None = None, timeout: Duration | None = None
     ) -> bool:
         """Deletes a key, and returns whether it existed. Raises VersionMismatch if `if_version` is not its version."""
-        return cast(bool, self._bridge.run(api.write, Delete(key, if_version=if_version), api.Fence.of(lock), timeout))
+        return cast(
+            bool,
+            self._driver.run(
+                api.write(self._transport, Delete(key, if_version=if_version), api.Fence.of(lock), timeout)
+            ),
+        )
 
     def compare_and_swap(
         self,
@@ -178,7 +168,7 @@ class Client(BaseCache):
     ) -> Written | None:
         """Like `set` with `if_version`, but returns None if the key has another version or is missing."""
         operation = Put(key, self._values.encode(value), ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
-        return self._bridge.run(api.compare_and_swap, operation, api.Fence.of(lock), timeout)
+        return self._driver.run(api.compare_and_swap(self._transport, operation, api.Fence.of(lock), timeout))
 
     def increment(
         self,
@@ -193,11 +183,13 @@ class Client(BaseCache):
 
         A missing key starts at 0 and gets `ttl`. An existing key keeps its TTL.
         """
-        return cast(int, self._bridge.run(api.write, Increment(key, by, ttl=ttl), api.Fence.of(lock), timeout))
+        return cast(
+            int, self._driver.run(api.write(self._transport, Increment(key, by, ttl=ttl), api.Fence.of(lock), timeout))
+        )
 
     def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None, timeout: Duration | None = None) -> bool:
         """Gives a key a new TTL, or none with `math.inf`. Returns whether the key existed."""
-        return self._bridge.run(api.touch, Touch(key, ttl), api.Fence.of(lock), timeout)
+        return self._driver.run(api.touch(self._transport, Touch(key, ttl), api.Fence.of(lock), timeout))
 
     def get_many(
         self, keys: Iterable[Key], *, timeout: Duration | None = None, consistency: Consistency | None = None
@@ -206,7 +198,7 @@ class Client(BaseCache):
 
         It sends as many batches as the server's limits require, and `timeout` applies to each.
         """
-        entries = self._bridge.run(many.read, distinct_keys(keys), timeout, consistency)
+        entries = self._driver.run(many.read(self._transport, distinct_keys(keys), timeout, consistency))
         return {key: self._values.decode_entry(entry) for key, entry in entries.items()}
 
     def set_many(
@@ -223,11 +215,11 @@ class Client(BaseCache):
         """
         tags = distinct_tags(tags)
         operations = [Set(key, self._values.encode(value), ttl=ttl, tags=tags) for key, value in values.items()]
-        self._bridge.run(many.write, operations, timeout)
+        self._driver.run(many.write(self._transport, operations, timeout))
 
     def delete_many(self, keys: Iterable[Key], *, timeout: Duration | None = None) -> int:
         """Deletes the keys in batches, and returns how many existed. It fails as `set_many` does."""
-        results = self._bridge.run(many.write, [Delete(key) for key in distinct_keys(keys)], timeout)
+        results = self._driver.run(many.write(self._transport, [Delete(key) for key in distinct_keys(keys)], timeout))
         return results.count(True)
 
     def batch(
@@ -242,7 +234,9 @@ class Client(BaseCache):
         The result of a failed operation is its exception, which has its own `outcome` and is not raised. The call
         itself raises only if it has no results at all.
         """
-        results = self._bridge.run(api.batch, self._values.encode_operations(operations), timeout, consistency)
+        results = self._driver.run(
+            api.batch(self._transport, self._values.encode_operations(operations), timeout, consistency)
+        )
         return self._values.decode_results(results)
 
     def transaction(
@@ -259,7 +253,9 @@ class Client(BaseCache):
         An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
         """
         then, otherwise = self._values.encode_operations(then), self._values.encode_operations(otherwise)
-        result = self._bridge.run(api.transaction, list(compare), then, otherwise, api.Fence.of(lock), timeout)
+        result = self._driver.run(
+            api.transaction(self._transport, list(compare), then, otherwise, api.Fence.of(lock), timeout)
+        )
         return TransactionResult(result.succeeded, self._values.decode_results(result.results))
 
     def scan(
@@ -276,7 +272,9 @@ class Client(BaseCache):
         """
         cursor = None
         while True:
-            entries, cursor = self._bridge.run(api.scan_page, prefix, page_size, cursor, timeout, consistency)
+            entries, cursor = self._driver.run(
+                api.scan_page(self._transport, prefix, page_size, cursor, timeout, consistency)
+            )
             yield from map(self._values.decode_entry, entries)
             if cursor is None:
                 return
@@ -286,7 +284,7 @@ class Client(BaseCache):
 
         It reports every change from the start of the block, or else those after the event whose cursor is `after`.
         """
-        return Watch(self._bridge, prefix, after, self._values)
+        return Watch(self._driver, Feed(self._transport, prefix, after), self._values)
 
     def invalidate_prefix(self, prefix: Key, *, timeout: Duration | None = None) -> None:
         """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
@@ -294,22 +292,22 @@ class Client(BaseCache):
         Like `invalidate`, it is not sent to a second node while the first is silent. If it fails with the outcome
         `unknown`, call it again.
         """
-        self._bridge.run(api.invalidate_prefix, prefix, timeout)
+        self._driver.run(api.invalidate_prefix(self._transport, prefix, timeout))
 
     def voters(self, group: int) -> Voters:
         """Returns the leader and the members of a Raft group."""
-        return self._bridge.run(api.voters, group)
+        return self._driver.run(api.voters(self._transport, group))
 
     def add_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
         """Makes a node a voter of a group, and waits until the change is complete.
 
         If it fails with the outcome `unknown`, list the voters, and call it again.
         """
-        self._bridge.run(api.add_voter, group, node, timeout)
+        self._driver.run(api.add_voter(self._transport, group, node, timeout))
 
     def remove_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
         """Removes a voter from a group, and waits until the change is complete.
 
         If it fails with the outcome `unknown`, list the voters, and call it again.
         """
-        self._bridge.run(api.remove_voter, group, node, timeout)
+        self._driver.run(api.remove_voter(self._transport, group, node, timeout))

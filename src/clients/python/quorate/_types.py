@@ -141,6 +141,7 @@ class Attempt:
     """One HTTP request that has ended, as `on_attempt` receives it."""
 
     endpoint: str
+    """The URL. For a host name, the address follows it: `http://cache:7070 (10.0.0.7)`."""
     duration: float
     result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"]
     """The HTTP status, or the reason why there is none. A `lost` request may have reached its node."""

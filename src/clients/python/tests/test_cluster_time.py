@@ -1,52 +1,48 @@
 """The estimate of the cluster time, with controlled clocks and a scripted node."""
 
-import json
-import time
-import unittest
-from unittest import mock
+import re
+
+from simulation import SimulatedTestCase
 
 import quorate
-import quorate.asyncio
-from quorate._http import call, clock, connections, transport
 
 # The client must not trust this outcome, because a proxy may have sent an earlier copy of the request.
 EXPIRED = {"type": "/problems/request-expired", "status": 410, "detail": "", "outcome": "not_applied"}
 
 
-class ClusterTimeTests(unittest.IsolatedAsyncioTestCase):
-    async def asyncSetUp(self):
-        self.monotonic, self.wall, self.cluster = 1000, 2000, 3000
+class ClusterTimeTests(SimulatedTestCase):
+    def setUp(self):
+        super().setUp()
         self.methods = []
         self.during_request = lambda: None
+        self.simulation.respond = self.respond
 
-        for module in (call, clock, connections, transport):
-            self.enterContext(mock.patch.object(module, "monotonic", lambda: self.monotonic, create=True))
-        self.enterContext(mock.patch.object(time, "time", lambda: self.wall))
-        self.enterContext(mock.patch("aiohttp.ClientSession.request", self.respond))
-
-        self.client = await self.enterAsyncContext(quorate.asyncio.Client(hedge_delay=600))
-        await self.client.increment("a")
+        self.connect("10.0.0.1", hedge_delay=600)
+        self.finish(self.client.increment("a"))
         self.methods.clear()
 
     def advance(self, monotonic=0, wall=0, cluster=0):
-        self.monotonic += monotonic
-        self.wall += wall
-        self.cluster += cluster
+        self.simulation.now += monotonic
+        self.simulation.wall_offset += wall - monotonic
+        self.simulation.cluster_offset += cluster - monotonic
 
-    async def respond(self, method, url, headers, **_):
-        self.methods.append(method)
-        now_ms = self.cluster * 1000
-        is_expired = int(headers.get("X-Quorate-Valid-Until-Ms", now_ms)) < now_ms
+    def respond(self, sent):
+        self.methods.append(sent.method)
+        valid_until = re.search(r"Valid-Until-Ms: (\d+)", sent.head)
+        is_expired = valid_until and int(valid_until[1]) < self.simulation.cluster_ms()
         document = EXPIRED if is_expired else {"status": 200, "value": 1}
-        status = document["status"]
-        if url.path == "/v1/batch":
-            status, document = 200, {"results": [document]}
 
         self.during_request()
-        content = mock.Mock(readany=mock.AsyncMock(side_effect=[json.dumps(document).encode(), b""]))
-        return mock.Mock(status=status, headers={"X-Quorate-Cluster-Time-Ms": str(now_ms)}, content=content)
+        return {"status": 200, "results": [document]} if sent.path == "/v1/batch" else document
 
-    async def test_write_probes_only_if_the_estimate_is_outdated(self):
+    def finish(self, call):
+        """Returns the result or the error of a call."""
+        ended = self.simulation.start(call)
+        while not ended:
+            self.simulation.run_until(self.simulation.ms)
+        return ended[1]
+
+    def test_write_probes_only_if_the_estimate_is_outdated(self):
         for monotonic, wall, expected in [
             (60, 60, ["PATCH"]),
             (10, 10.5, ["PATCH"]),
@@ -60,38 +56,37 @@ class ClusterTimeTests(unittest.IsolatedAsyncioTestCase):
             with self.subTest(monotonic=monotonic, wall=wall):
                 self.methods.clear()
                 self.advance(monotonic, wall)
-                await self.client.increment("a")
+                self.finish(self.client.increment("a"))
                 self.assertEqual(self.methods, expected)
 
-    async def test_sleep_during_an_attempt_outdates_the_time_in_its_response(self):
+    def test_sleep_during_an_attempt_outdates_the_time_in_its_response(self):
         self.during_request = lambda: self.advance(wall=30, cluster=30)
-        await self.client.increment("a")
+        self.finish(self.client.increment("a"))
 
         self.during_request = lambda: None
-        await self.client.increment("a")
+        self.finish(self.client.increment("a"))
         self.assertEqual(self.methods, ["PATCH", "GET", "PATCH"])
 
-    async def test_slow_probe_replaces_an_outdated_estimate(self):
+    def test_slow_probe_replaces_an_outdated_estimate(self):
         self.advance(wall=30, cluster=30)
         self.during_request = lambda: self.advance(2, 2, 2)
-        await self.client.increment("a")
+        self.finish(self.client.increment("a"))
         self.assertEqual(self.methods, ["GET", "PATCH"])
 
-    async def test_expired_write_is_unknown_and_its_slow_response_replaces_the_estimate(self):
+    def test_expired_write_is_unknown_and_its_slow_response_replaces_the_estimate(self):
         self.advance(cluster=30)
         self.during_request = lambda: self.advance(2, 2, 2)
-        with self.assertRaises(quorate.RequestExpired) as raised:
-            await self.client.increment("a")
-        self.assertEqual(raised.exception.outcome, "unknown")
-
-        self.assertEqual(await self.client.increment("a"), 1)
-        self.assertEqual(self.methods, ["PATCH", "PATCH"])
-
-    async def test_expired_write_in_a_batch_is_unknown_and_its_slow_response_replaces_the_estimate(self):
-        self.advance(cluster=30)
-        self.during_request = lambda: self.advance(2, 2, 2)
-        [error] = await self.client.batch([quorate.Increment("a")])
+        error = self.finish(self.client.increment("a"))
         self.assertEqual((type(error), error.outcome), (quorate.RequestExpired, "unknown"))
 
-        self.assertEqual(await self.client.batch([quorate.Increment("a")]), [1])
+        self.assertEqual(self.finish(self.client.increment("a")), 1)
+        self.assertEqual(self.methods, ["PATCH", "PATCH"])
+
+    def test_expired_write_in_a_batch_is_unknown_and_its_slow_response_replaces_the_estimate(self):
+        self.advance(cluster=30)
+        self.during_request = lambda: self.advance(2, 2, 2)
+        [error] = self.finish(self.client.batch([quorate.Increment("a")]))
+        self.assertEqual((type(error), error.outcome), (quorate.RequestExpired, "unknown"))
+
+        self.assertEqual(self.finish(self.client.batch([quorate.Increment("a")])), [1])
         self.assertEqual(self.methods, ["POST", "POST"])

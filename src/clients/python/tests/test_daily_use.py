@@ -105,7 +105,7 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
             response = 200, {}
             if "/readyz" not in head:
                 heads.append(head)
-                response = next(script)
+                response = next(script, None)
 
             if response is None:
                 await reader.read()

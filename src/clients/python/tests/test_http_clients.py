@@ -14,6 +14,7 @@ import unittest
 import uuid
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import quorate
 import quorate.asyncio
@@ -74,16 +75,44 @@ class SyncTests(unittest.TestCase):
             self.assertEqual(process.exitcode, 0)
             self.assertEqual(self.client.increment(self.key, lock=lock), 1)
 
-    def test_garbage_collection_ends_the_thread(self):
-        before = set(threading.enumerate())
-        client = quorate.Client(URL)
-        client.get(self.key)
-        [thread] = set(threading.enumerate()) - before
+    def test_calls_start_no_thread(self):
+        with mock.patch("threading.Thread") as thread:
+            self.client.set(self.key, 1)
+            self.client.get(self.key)
+        thread.assert_not_called()
 
-        del client
-        gc.collect()
-        thread.join(DEADLINE_SECONDS)
-        self.assertFalse(thread.is_alive())
+    def test_lookups_loads_and_locks_work_if_no_thread_can_start(self):
+        client = self.enterContext(quorate.Client(URL.replace("127.0.0.1", "localhost")))
+        with mock.patch("threading.Thread.start", side_effect=RuntimeError), client.lock(self.key):
+            self.assertEqual(client.get_or_load(self.key, lambda: 1), 1)
+
+    def test_threads_share_few_connections(self):
+        client = self.enterContext(quorate.Client(URL, max_connections=2, timeout=DEADLINE_SECONDS))
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(1e-6)
+        with ThreadPoolExecutor(16) as pool:
+            counts = list(pool.map(lambda _: client.increment(self.key), range(300)))
+        self.assertEqual(sorted(counts), list(range(1, 301)))
+
+    def test_load_of_many_keys_shares_one_connection_in_the_calling_thread(self):
+        client = self.enterContext(quorate.Client(URL, max_connections=1, timeout=DEADLINE_SECONDS))
+        values = {f"{self.key}:{index}": index for index in range(40)}
+        self.assertEqual(client.get_or_load_many(values, lambda keys: {key: values[key] for key in keys}), values)
+        self.assertEqual(len(client.get_many(values)), len(values))
+
+    def test_own_timeout_of_a_load_does_not_open_the_circuit_breaker(self):
+        _, endpoint = self.silent_server()
+        client = self.enterContext(quorate.Client(endpoint, **PATIENT))
+        for _ in range(5):
+            self.assertEqual(client.get_or_load(self.key, lambda: 1, fail_open=True, timeout=0.01), 1)
+        self.assertRaises(quorate.Timeout, client.get_or_load, self.key, self.fail, timeout=0.01)
+        self.assertFalse(client._cache._backend.breaker.is_open())
+
+    def test_closing_a_watch_ends_its_iteration_in_another_thread(self):
+        with ThreadPoolExecutor() as pool, self.client.watch(self.key) as changes:
+            reader = pool.submit(next, changes, "ended")
+            self.client.get(self.key)
+        self.assertEqual(reader.result(), "ended")
 
     def test_close_ends_a_call_in_another_thread(self):
         server, endpoint = self.silent_server()
@@ -152,7 +181,7 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
         self.key = uuid.uuid4().hex
 
     async def test_lost_write_is_unknown_although_its_repetition_cannot_connect(self):
-        """The HTTP library would repeat a request on a reused connection, and report only the second failure."""
+        """Many HTTP libraries repeat a request on a reused connection, and report only the second failure."""
 
         async def serve(reader, writer):
             # The first request is the probe, from which the client learns the cluster's clock. The second is the write.

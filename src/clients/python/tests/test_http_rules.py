@@ -9,7 +9,7 @@ from quorate._http import refusals
 from quorate._http.batch import BatchResults
 from quorate._http.budget import Budget
 from quorate._http.call import Incomplete
-from quorate._http.endpoints import Endpoint, parse_endpoint
+from quorate._http.endpoints import parse_endpoint
 from quorate._http.messages import Response
 from quorate._http.schedule import Schedule
 from quorate._http.topology import Topology, slot_of
@@ -80,24 +80,26 @@ class BudgetTests(unittest.TestCase):
 
 class ScheduleTests(unittest.TestCase):
     def setUp(self):
-        self.a, self.b = Endpoint("a"), Endpoint("b")
-        self.schedule = Schedule([self.a, self.b])
+        self.origins = quorate.Client(["10.0.0.1", "10.0.0.2"])._transport._given
+        [self.a], [self.b] = (origin.endpoints() for origin in self.origins)
+        self.schedule = Schedule(self.origins)
 
     def test_avoided_endpoint_comes_before_one_that_is_silent(self):
-        self.a.avoided_until = 5
+        self.a.avoid(0)
+        self.schedule.record_attempt(self.b)
         self.assertIs(self.schedule.choose(0, in_flight=[]), self.b)
         self.assertIs(self.schedule.choose(0, in_flight=[self.b]), self.a)
 
     def test_only_a_503_leaves_the_other_endpoints_available(self):
         # `choose` returns an endpoint, or else the time at which to choose again: 2 s, as the refusal has requested.
         for status, expected in [(503, self.b), (429, 2)]:
-            schedule = Schedule([self.a, self.b])
+            schedule = Schedule(self.origins)
             schedule.record_attempt(self.a)
             schedule.record_failure(0, self.a, refusals.from_problem(status, {"retry_after_ms": 2000}))
             self.assertEqual(schedule.choose(0, in_flight=[]), expected)
 
     def test_backoff_doubles_up_to_its_limit(self):
-        schedule = Schedule([self.a])
+        schedule = Schedule(self.origins[:1])
         for limit in [0.02, 0.04, 0.08, 0.16, 0.32, 0.4, 0.4]:
             schedule.record_attempt(self.a)
             schedule.record_failure(0, self.a, None)
@@ -117,7 +119,7 @@ class OutcomeTests(unittest.TestCase):
             self.assertEqual((type(refusal), refusal.outcome), expected)
 
     def test_retry_after_can_be_a_date(self):
-        headers = {"Date": "Mon, 01 Jan 2001 00:00:00 GMT", "Retry-After": "Mon, 01 Jan 2001 00:00:07 GMT"}
+        headers = {"date": "Mon, 01 Jan 2001 00:00:00 GMT", "retry-after": "Mon, 01 Jan 2001 00:00:07 GMT"}
         self.assertEqual(refusals.from_response(response(429, headers=headers)).retry_after, 7)
 
     def test_batch_keeps_settled_results_and_remembers_unknown_outcomes(self):

@@ -31,7 +31,7 @@ def seconds(message, *names):
 
 
 def read_options(request):
-    options = seconds(request, "ttl", "refresh", "absent_ttl", "wait")
+    options = seconds(request, "ttl", "refresh", "absent_ttl", "wait", "timeout")
     return options | {name: request[name] for name in ("tags", "fail_open") if request.get(name) is not None}
 
 
@@ -78,12 +78,12 @@ class SyncDriver:
         )
 
     def invalidate(self, request):
-        self.cache.invalidate(request["tags"])
+        self.cache.invalidate(request["tags"], **seconds(request, "timeout"))
         return True
 
     def lock(self, request):
         scope = contextlib.ExitStack()
-        lock = scope.enter_context(self.cache.lock(request["name"], **seconds(request, "ttl", "wait")))
+        lock = scope.enter_context(self.cache.lock(request["name"], **seconds(request, "ttl", "wait", "timeout")))
         self.locks[request["id"]] = (lock, scope)
         return lock.fence
 
@@ -129,12 +129,14 @@ class AsyncDriver:
         )
 
     async def invalidate(self, request):
-        await self.cache.invalidate(request["tags"])
+        await self.cache.invalidate(request["tags"], **seconds(request, "timeout"))
         return True
 
     async def lock(self, request):
         scope = contextlib.AsyncExitStack()
-        lock = await scope.enter_async_context(self.cache.lock(request["name"], **seconds(request, "ttl", "wait")))
+        lock = await scope.enter_async_context(
+            self.cache.lock(request["name"], **seconds(request, "ttl", "wait", "timeout"))
+        )
         self.locks[request["id"]] = (lock, scope)
         return lock.fence
 

@@ -19,6 +19,8 @@ from python_driver.cache import CONFIG, AsyncDriver, SyncDriver, load, seconds
 def client_options():
     names = ("namespace", "token", "ca_file", "cert_file", "key_file", "discovery")
     options = {name: CONFIG[name] for name in names if CONFIG.get(name)}
+    if CONFIG.get("max_connections") is not None:
+        options["max_connections"] = CONFIG["max_connections"]
     return options | seconds(CONFIG, "timeout", "hedge_delay", "lease", "load_max")
 
 
@@ -60,7 +62,7 @@ def write_value(value):
 
 def read_arguments(request):
     """Returns the arguments of a method for one key, or of the corresponding operation."""
-    arguments = {"key": read_key(request["key"]), **seconds(request, "ttl")}
+    arguments = {"key": read_key(request["key"]), **seconds(request, "ttl", "timeout")}
     arguments |= {name: request[name] for name in ("keep_ttl", "tags", "if_absent", "if_present") if request.get(name)}
     arguments |= {name: int(request[name]) for name in ("by", "version", "if_version") if request.get(name) is not None}
     if "value" in request:
@@ -87,6 +89,7 @@ def read_transaction(request):
         "compare": compare,
         "then": read_operations(request.get("then", [])),
         "otherwise": read_operations(request.get("else", [])),
+        **seconds(request, "timeout"),
     }
 
 
@@ -129,7 +132,7 @@ def write_event(event):
 
 def scan_arguments(request):
     page_size = {"page_size": request["page_size"]} if request.get("page_size") is not None else {}
-    return {"prefix": read_key(request["prefix"]), **page_size}
+    return {"prefix": read_key(request["prefix"]), **page_size, **seconds(request, "timeout")}
 
 
 def debug_strings(client):
@@ -146,7 +149,9 @@ CALLS = {
     "kv_cas": lambda client, request: client.compare_and_swap(**read_arguments(request)),
     "kv_incr": lambda client, request: client.increment(**read_arguments(request)),
     "kv_touch": lambda client, request: client.touch(**read_arguments(request)),
-    "kv_batch": lambda client, request: client.batch(read_operations(request["operations"])),
+    "kv_batch": lambda client, request: client.batch(
+        read_operations(request["operations"]), **seconds(request, "timeout")
+    ),
     "kv_txn": lambda client, request: client.transaction(**read_transaction(request)),
     "voters": lambda client, request: client.voters(request["group"]),
 }
@@ -196,27 +201,24 @@ class SyncHttpDriver(SyncDriver):
         return True
 
     def invalidate_prefix(self, request):
-        self.client.invalidate_prefix(read_key(request["prefix"]))
+        self.client.invalidate_prefix(read_key(request["prefix"]), **seconds(request, "timeout"))
         return True
 
     def add_voter(self, request):
-        self.client.add_voter(request["group"], request["node"])
+        self.client.add_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
 
     def remove_voter(self, request):
-        self.client.remove_voter(request["group"], request["node"])
+        self.client.remove_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
 
     def debug_strings(self, request):
         return debug_strings(self.client)
 
     def resources(self, request):
-        async def count_tasks(transport):
-            return len(asyncio.all_tasks())
-
         # The driver's own pool keeps its idle threads, so only those of the package count.
         threads = [thread for thread in threading.enumerate() if thread.name.startswith("quorate")]
-        return {"tasks": len(threads) + self.client._bridge.run(count_tasks)}
+        return {"tasks": len(threads)}
 
 
 class AsyncHttpDriver(AsyncDriver):
@@ -260,15 +262,15 @@ class AsyncHttpDriver(AsyncDriver):
         return True
 
     async def invalidate_prefix(self, request):
-        await self.client.invalidate_prefix(read_key(request["prefix"]))
+        await self.client.invalidate_prefix(read_key(request["prefix"]), **seconds(request, "timeout"))
         return True
 
     async def add_voter(self, request):
-        await self.client.add_voter(request["group"], request["node"])
+        await self.client.add_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
 
     async def remove_voter(self, request):
-        await self.client.remove_voter(request["group"], request["node"])
+        await self.client.remove_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
 
     async def debug_strings(self, request):

@@ -1,6 +1,5 @@
 """The calls of both HTTP clients, as coroutines over a Transport. The clients document them."""
 
-import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from time import monotonic
@@ -251,6 +250,7 @@ async def invalidate(transport: Transport, selection: dict[str, Any], timeout: D
     request = Request(
         Kind.WRITE, "POST", target("/v1/invalidate", seconds / 2), lambda response: response.json()["invalidated"]
     )
+    request.timeout = timeout
     request.body = encoding.to_json(selection | {"ns": transport.options.namespace})
     await transport.send_unhedged(request, monotonic() + seconds, retries_unknown=True)
 
@@ -308,7 +308,9 @@ async def _change_voters(transport: Transport, method: str, path: str, body: byt
     deadline = monotonic() + seconds
     # As in `hedged_target`, the node gets four fifths of the time, so that it responds before the deadline.
     query = f"&wait={encoding.duration(seconds * 0.8)}"
-    request = Request(Kind.WRITE, method, target(path, seconds * 0.8, query), _Progress.parse, body=body)
+    request = Request(
+        Kind.WRITE, method, target(path, seconds * 0.8, query), _Progress.parse, body=body, timeout=timeout
+    )
     progress = await transport.send_unhedged(request, deadline, retries_unknown=False)
 
     # An operation that has started does not undo its earlier steps, so the outcome of every later error is unknown.
@@ -319,7 +321,7 @@ async def _change_voters(transport: Transport, method: str, path: str, body: byt
         while progress.state == "running":
             if monotonic() + _OPERATION_POLL_SECONDS >= deadline:
                 raise Timeout(f"the operation {progress.id} is still running after {seconds:g} s")
-            await asyncio.sleep(_OPERATION_POLL_SECONDS)
+            await transport.sleep(_OPERATION_POLL_SECONDS)
             progress = (await transport.send(poll, deadline)).value
 
         if progress.state != "done":

@@ -4,16 +4,17 @@ A load needs the key's fill lease, which is the exclusive right to load it, and 
 circuit breaker is open, a load with `fail_open` fails open: it calls its loader without using the cache.
 """
 
-import asyncio
+import copy
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from .._backend import Backend, Fill, Lookup
 from .._errors import CacheUnavailable, Refused
-from .._options import CacheOptions, Key, LoadOptions, Settings
+from .._options import CacheOptions, Duration, Key, LoadOptions, Settings, milliseconds
 from .._runtime import Runtime
 from . import api, leases, many
+from .drivers import Driver
 from .encoding import value_fields
 from .options import ClientOptions
 from .transport import Transport
@@ -33,11 +34,23 @@ def load_options(options: ClientOptions, values: Values) -> CacheOptions:
 
 
 class HttpBackend(Backend):
-    """`execute` runs a coroutine in the event loop of the client's Transport."""
+    """`execute` runs a coroutine with the driver of the client's Transport."""
 
     def __init__(self, runtime: Runtime, timeout: float, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
         super().__init__(runtime, timeout, _BLOCK_SECONDS)
         self._execute = execute
+        self._call_timeout: Duration | None = None
+
+    def with_timeout(self, timeout: Duration) -> "HttpBackend":
+        milliseconds("timeout", timeout)
+        backend = copy.copy(self)
+        backend._call_timeout = timeout
+        return backend
+
+    def _record(self, is_available: bool) -> None:
+        # A caller's own timeout may be too short for a healthy cluster, so it must not open the breaker for all.
+        if is_available or self._call_timeout is None:
+            self.breaker.record(is_available)
 
     async def ping(self) -> None:
         await self._call(leases.ping)
@@ -45,26 +58,33 @@ class HttpBackend(Backend):
     async def read(self, keys: Sequence[Key], settings: Settings) -> list[Lookup | Exception]:
         hits: dict[Key, Lookup | Exception] = {}
         if len(keys) > 1:
-            found = await self._call(lambda transport: _read_hits(transport, keys, settings.refresh_ms))
+            found = await self._call(
+                lambda transport: _read_hits(transport, keys, settings.refresh_ms, self._call_timeout)
+            )
             if isinstance(found, Exception):
                 return [_for_load(found)] * len(keys)
             hits |= found
 
         rest = [key for key in keys if key not in hits]
         replies = await self._call_each(
-            rest, lambda transport, key: leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0)
+            rest,
+            lambda transport, key: leases.read(
+                transport, key, settings.lease_ms, settings.refresh_ms, 0, self._call_timeout
+            ),
         )
         lookups = hits | dict(zip(rest, replies))
         return [lookups[key] for key in keys]
 
     async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Lookup | Exception:
         [reply] = await self._call_each(
-            [key], lambda transport, key: leases.read(transport, key, settings.lease_ms, 0, wait_ms)
+            [key], lambda transport, key: leases.read(transport, key, settings.lease_ms, 0, wait_ms, self._call_timeout)
         )
         return reply
 
     async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
-        return await self._call_each(fills, lambda transport, fill: leases.fill(transport, fill, settings))
+        return await self._call_each(
+            fills, lambda transport, fill: leases.fill(transport, fill, settings, self._call_timeout)
+        )
 
     async def renew_leases(self, tokens: Mapping[Key, int], lease_ms: int, /) -> list[bool | Exception]:
         return await self._call_each(
@@ -75,11 +95,13 @@ class HttpBackend(Backend):
         await self._call_each(list(tokens), lambda transport, key: leases.release(transport, key, tokens[key]))
 
     async def invalidate(self, tags: list[str]) -> Exception | None:
-        return await self._call(lambda transport: api.invalidate(transport, {"tags": tags}))
+        return await self._call(lambda transport: api.invalidate(transport, {"tags": tags}, self._call_timeout))
 
     async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> int | None | Exception:
         body = {"owner": owner, "ttl_ms": ttl_ms}
-        return await self._call(lambda transport: leases.put_lock(transport, name, body, max(0, wait_ms)))
+        return await self._call(
+            lambda transport: leases.put_lock(transport, name, body, max(0, wait_ms), self._call_timeout)
+        )
 
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> int | None | Exception:
         body = {"owner": owner, "ttl_ms": ttl_ms, "fence": fence}
@@ -98,7 +120,7 @@ class HttpBackend(Backend):
             reply = await self._execute(work)
         except Exception as error:
             reply = error
-        self.breaker.record(not isinstance(reply, CacheUnavailable))
+        self._record(not isinstance(reply, CacheUnavailable))
         return reply
 
     async def _call_each(
@@ -109,16 +131,20 @@ class HttpBackend(Backend):
 
         replies: list[T | Exception]
         try:
-            replies = await self._execute(lambda transport: _for_each(items, lambda item: work(transport, item)))
+            replies = await self._execute(
+                lambda transport: _for_each(transport.driver, items, lambda item: work(transport, item))
+            )
         except Exception as error:
             replies = [error] * len(items)
-        self.breaker.record(not all(isinstance(reply, CacheUnavailable) for reply in replies))
+        self._record(not all(isinstance(reply, CacheUnavailable) for reply in replies))
         return replies
 
 
-async def _read_hits(transport: Transport, keys: Sequence[Key], refresh_ms: int) -> dict[Key, Lookup]:
+async def _read_hits(
+    transport: Transport, keys: Sequence[Key], refresh_ms: int, timeout: Duration | None
+) -> dict[Key, Lookup]:
     """Returns the lookups of the keys that need no lease."""
-    entries = await many.read(transport, keys)
+    entries = await many.read(transport, keys, timeout)
     return {
         key: (json.dumps(value_fields(entry.value)).encode(), 0)
         for key, entry in entries.items()
@@ -126,7 +152,7 @@ async def _read_hits(transport: Transport, keys: Sequence[Key], refresh_ms: int)
     }
 
 
-async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | Exception]:
+async def _for_each(driver: Driver, items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | Exception]:
     """Runs the requests of a load concurrently, and returns their results and errors in order."""
     replies: dict[int, T | Exception] = {}
     pending = enumerate(items)
@@ -146,7 +172,7 @@ async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]])
     if len(items) == 1:
         await run_pending()
     else:
-        await asyncio.gather(*(run_pending() for _ in range(min(len(items), _CONCURRENT_KEYS_MAX))))
+        await driver.gather([run_pending() for _ in range(min(len(items), _CONCURRENT_KEYS_MAX))])
     return [replies[index] for index in range(len(items))]
 
 

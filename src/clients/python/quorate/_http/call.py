@@ -5,14 +5,13 @@ call retries. If its attempts are silent, it hedges: it sends another attempt wi
 settles the call if it is a success, or a refusal that the cluster has stored under the write's idempotency key.
 """
 
-import asyncio
 import logging
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
+from .. import _types
 from .._errors import (
     CertificateRejected,
     Closed,
@@ -23,8 +22,9 @@ from .._errors import (
     TransientRefusal,
     Unreachable,
 )
-from .._types import Attempt
-from . import refusals
+from . import background, refusals
+from .attempt import Attempt
+from .drivers import Waiter
 from .endpoints import Endpoint
 from .messages import MALFORMED, Fault, Kind, NoResponse, Request, Response
 from .schedule import Schedule
@@ -36,7 +36,6 @@ T = TypeVar("T")
 _log = logging.getLogger("quorate")
 _ATTEMPTS_IN_FLIGHT_MAX = 8
 _BUDGET_POLL_SECONDS = 0.05  # How often a call that the hedge budget has refused tries again.
-_UPLOAD_BYTES_PER_SECOND = 1 << 20  # The time that a body needs at this rate does not count as silence.
 _AVOIDED_STATUSES = {500, 502, 503, 504}  # After these, the client's calls prefer other endpoints for a while.
 _FAULT_NAMES: dict[Fault, Literal["unreachable", "certificate-rejected", "lost"]] = {
     Fault.UNCONNECTED: "unreachable",
@@ -59,41 +58,6 @@ class Reply(Generic[T]):
     is_uncertain: bool  # Whether an attempt that has returned no result may have been applied.
 
 
-class _Attempt:
-    task: asyncio.Task[Response | NoResponse]
-
-    def __init__(self, endpoint: Endpoint, silent_from: float, *, is_first: bool) -> None:
-        self.endpoint = endpoint
-        self.silent_from = silent_from  # The monotonic time from which silence counts. It may be in the future.
-        self.started_at = monotonic()
-        self.is_first = is_first
-        self.is_hedge = False
-        self.is_forced = False  # Whether it is a hedge beyond the budget.
-
-    def on_bytes(self) -> None:
-        self.silent_from = max(self.silent_from, monotonic())
-
-    def report(self, hook: Callable[[Attempt], object]) -> None:
-        """Passes the attempt to the application's hook, once its task has ended."""
-        result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"] = "cancelled"
-        if not self.task.cancelled():
-            response = NoResponse(Fault.LOST, "") if self.task.exception() else self.task.result()
-            result = response.status if isinstance(response, Response) else _FAULT_NAMES[response.fault]
-
-        duration = monotonic() - self.started_at
-        kind: Literal["first", "retry", "hedge"] = "hedge" if self.is_hedge else "first" if self.is_first else "retry"
-        try:
-            hook(Attempt(self.endpoint.url, duration, result, kind))
-        except Exception:
-            _log.warning("on_attempt has failed, which does not affect the call", exc_info=True)
-
-    def cancel(self) -> None:
-        if self.task.cancel() or self.task.cancelled() or self.task.exception():
-            return
-        if isinstance(response := self.task.result(), Response) and response.stream:
-            response.stream.close()
-
-
 class Call(Generic[T]):
     def __init__(self, transport: "Transport", request: Request[T], schedule: Schedule, deadline: float) -> None:
         self._transport = transport
@@ -101,9 +65,10 @@ class Call(Generic[T]):
         self._schedule = schedule
         self._started_at = monotonic()
         self._deadline = deadline
+        self._hedge_delay = transport.options.call_hedge_delay(request.timeout)
 
-        self._in_flight: list[_Attempt] = []
-        self._wakeup: asyncio.Future[None] | None = None
+        self._in_flight: list[Attempt] = []
+        self._is_resolving = False  # Whether a lookup in flight may provide the endpoint for the next attempt.
         self._is_retry_due = True  # The first attempt is scheduled like a retry.
         self._may_send = True
         self._hedges = 0
@@ -113,66 +78,138 @@ class Call(Generic[T]):
         self._was_sent = False  # Whether an attempt that has ended may have reached a node.
         self._is_uncertain = False  # Whether an attempt that has ended may have been applied.
 
-    async def run(self, only: Endpoint | None = None) -> Reply[T]:
-        """Returns the first success, or raises an Error. With `only`, it sends one attempt, to that endpoint."""
-        self._transport.budget.start_call()
-        try:
-            if only is not None and monotonic() < self._deadline:
-                self._start(only)
-                self._may_send = False
+    async def run(self, waiter: Waiter | None = None) -> Reply[T]:
+        """Returns the first success, or raises an Error. Cancelling `waiter` ends the call with Closed."""
+        return await self._run(waiter, None, math.inf)
 
-            while (now := monotonic()) < self._deadline and not self._transport.is_closed:
-                next_attempt_at = self._send_due_attempt(now) if self._may_send else math.inf
-                if not self._in_flight and next_attempt_at >= self._deadline:
+    async def run_at(self, endpoint: Endpoint, silence_max: float = math.inf) -> Reply[T]:
+        """Sends only one attempt, and fails if it is silent for `silence_max`."""
+        self._may_send = False
+        return await self._run(None, endpoint, silence_max)
+
+    async def _run(self, waiter: Waiter | None, only: Endpoint | None, silence_max: float) -> Reply[T]:
+        transport = self._transport
+        self._waiter = waiter = transport.open_waiter(waiter)
+        transport.budget.start_call()
+        try:
+            now = monotonic()
+            if only is not None and now < self._deadline and not waiter.is_cancelled:
+                self._start(only, now)
+
+            while now < self._deadline and not waiter.is_cancelled:
+                until = self._send_due_attempt(now) if self._may_send else math.inf
+                if not self._in_flight and until >= self._deadline and not self._is_resolving:
                     # There is never a next attempt if every endpoint is excluded for good, as after a rejected
                     # certificate.
-                    raise self._failure(is_every_certificate_rejected=self._may_send and next_attempt_at == math.inf)
+                    raise self._failure(is_every_certificate_rejected=self._may_send and until == math.inf)
 
-                await self._sleep(min(next_attempt_at, self._deadline) - now)
-                for attempt in [attempt for attempt in self._in_flight if attempt.task.done()]:
-                    if not self._transport.is_closed and (reply := self._finish(attempt)):
-                        return reply
+                if only is not None:
+                    until = self._in_flight[0].silent_from + silence_max
+                    if now >= until:
+                        break
+                await self._wait(now, min(until, self._deadline))
+
+                # The responses are read before any timer is checked, so that a busy process sees no false silence.
+                now = monotonic()
+                if not waiter.is_cancelled and (reply := self._advance(now)):
+                    return reply
 
             if only is not None and self._in_flight:
-                self._transport.avoid(only)
                 self._schedule.record_failure(now, only, None)
             raise self._failure(is_every_certificate_rejected=False)
         finally:
-            self._transport.budget.end_call()
             for attempt in self._in_flight:
-                attempt.cancel()
+                self._cancel(attempt)
+            transport.budget.end_call()
+            transport.close_waiter(waiter)
 
-    async def _sleep(self, seconds: float) -> None:
-        """Waits until an attempt has ended, or for at most this long."""
-        loop = asyncio.get_running_loop()
-        self._wakeup = loop.create_future()
-        timer = loop.call_later(seconds, self._wake)
-        try:
-            await self._wakeup
-        finally:
-            timer.cancel()
+    async def _wait(self, now: float, until: float) -> None:
+        interests = []
+        expects_wake = self._is_resolving
+        for attempt in self._in_flight:
+            if attempt.result is not None:  # Its dial has failed at once.
+                return
+            until = min(until, attempt.wake_at(now))
+            if interest := attempt.interest():
+                interests.append(interest)
+            else:
+                expects_wake = True
+        await self._waiter.wait(interests, until, expects_wake=expects_wake)
 
-    def _wake(self, _: object = None) -> None:
-        if self._wakeup is not None and not self._wakeup.done():
-            self._wakeup.set_result(None)
+    def _advance(self, now: float) -> Reply[T] | None:
+        for attempt in self._in_flight.copy():
+            if attempt.started_at is None and (now >= self._deadline or self._move(attempt, now)):
+                continue
+            if attempt.result is None:
+                attempt.advance(now)
+            if attempt.result is not None and (reply := self._finish(attempt, attempt.result)):
+                return reply
+        return None
+
+    def _move(self, waiting: Attempt, now: float) -> bool:
+        """Moves an attempt that has not started away from an endpoint that is avoided or gone. Returns True if so."""
+        endpoint = waiting.endpoint
+        is_gone = not (endpoint.is_listed() and endpoint.is_usable)
+        if not is_gone and not endpoint.is_avoided(now):
+            return False
+
+        others = [attempt.endpoint for attempt in self._in_flight if attempt is not waiting]
+        choice = self._schedule.choose(now, others)
+        if not is_gone and (not isinstance(choice, Endpoint) or choice.is_avoided(now)):
+            return False
+
+        waiting.cancel()
+        self._in_flight.remove(waiting)
+        self._request.was_attempted &= not waiting.is_first
+        if self._may_send and isinstance(choice, Endpoint):
+            self._start(choice, now, is_hedge=waiting.is_hedge, is_forced=waiting.is_forced)
+        else:
+            self._is_retry_due = True
+        return True
 
     def _send_due_attempt(self, now: float) -> float:
         """Sends a retry or a hedge if one is due. Returns the time at which the next one may be due."""
-        if not self._is_retry_due and now < self._hedge_time():
-            return self._hedge_time()
+        self._is_resolving = False
+        if not self._is_retry_due and now < (hedge_time := self._hedge_time()):
+            return hedge_time
 
-        choice = self._schedule.choose(now, [attempt.endpoint for attempt in self._in_flight])
+        in_flight = [attempt.endpoint for attempt in self._in_flight]
+        if self._no_response or self._refusal:
+            self._transport.maintain(self._schedule.origins, now)
+        choice = self._schedule.choose(now, in_flight)
         if not isinstance(choice, Endpoint):
-            return choice
+            # A lookup in another thread may have ended before the call asked to be woken by it.
+            lookup_at = self._await_lookups(now)
+            choice = self._schedule.choose(now, in_flight)
+            if not isinstance(choice, Endpoint):
+                return min(choice, lookup_at)
 
         if self._is_retry_due:
-            self._start(choice)
+            self._start(choice, now)
         elif not self._hedge(now, choice):
             return now + _BUDGET_POLL_SECONDS
         return self._hedge_time()
 
+    def _await_lookups(self, now: float) -> float:
+        """Lets the lookups in flight wake the call. Returns when a name without an address is next looked up."""
+        lookup_at = math.inf
+        for origin in self._schedule.origins:
+            host = origin.host
+            if not host.addresses:
+                host.look_up_if_due(now)
+
+            if host.wakes(self._waiter):
+                self._is_resolving = True
+            elif not host.addresses:
+                lookup_at = min(lookup_at, host.next_lookup_at)
+                self._no_response = self._no_response or NoResponse(Fault.UNCONNECTED, host.failure or host.name)
+        return lookup_at
+
     def _hedge_time(self) -> float:
-        return max(attempt.silent_from for attempt in self._in_flight) + self._transport.options.hedge_delay
+        silent_from = -math.inf
+        for attempt in self._in_flight:
+            silent_from = max(silent_from, attempt.silent_from)
+        return silent_from + self._hedge_delay
 
     def _hedge(self, now: float, endpoint: Endpoint) -> bool:
         """Sends a hedge and returns True, if the budget allows it."""
@@ -182,40 +219,65 @@ class Call(Generic[T]):
         if is_forced and not (now >= (self._started_at + self._deadline) / 2 and budget.try_forced_hedge(now)):
             return False
 
-        for silent in self._in_flight:
-            self._transport.avoid(silent.endpoint)
-
         # The oldest attempt stays, because it is the first that a node which is merely slow will complete.
         if len(self._in_flight) >= _ATTEMPTS_IN_FLIGHT_MAX:
-            self._in_flight.pop(1).cancel()
-            self._was_sent = self._is_uncertain = True
+            oldest_hedge = self._in_flight.pop(1)
+            self._cancel(oldest_hedge)
+            if oldest_hedge.was_sent:
+                self._was_sent = self._is_uncertain = True
 
-        attempt = self._start(endpoint)
-        attempt.is_hedge = True
-        attempt.is_forced = is_forced
         self._hedges += 1
+        self._start(endpoint, now, is_hedge=True, is_forced=is_forced)
         return True
 
-    def _start(self, endpoint: Endpoint) -> _Attempt:
+    def _start(self, endpoint: Endpoint, now: float, *, is_hedge: bool = False, is_forced: bool = False) -> None:
         request = self._request
-        expected_silence = request.wait + len(request.body or b"") / _UPLOAD_BYTES_PER_SECOND
-        attempt = _Attempt(endpoint, silent_from=monotonic() + expected_silence, is_first=not request.was_attempted)
+        # A nested call must not queue, because the call that it has interrupted may have the only connection.
+        may_queue = request.may_queue and not self._transport.driver.is_nested()
+        attempt = Attempt(endpoint, request, self._waiter, self._hedge_delay, may_queue=may_queue)
+        attempt.is_first, attempt.is_hedge, attempt.is_forced = not request.was_attempted, is_hedge, is_forced
         request.was_attempted = True
-        attempt.task = self._transport.spawn(self._transport.exchange(endpoint, request, attempt.on_bytes))
-        if (hook := self._transport.options.on_attempt) is not None:
-            attempt.task.add_done_callback(lambda _: attempt.report(hook))
-        attempt.task.add_done_callback(self._wake)
 
         self._in_flight.append(attempt)
         self._schedule.record_attempt(endpoint)
         self._is_retry_due = False
-        return attempt
+        attempt.advance(now)
 
-    def _finish(self, attempt: _Attempt) -> Reply[T] | None:
+    def _cancel(self, attempt: Attempt) -> None:
+        dial = attempt.take_dial()
+        attempt.cancel()
+        if dial is not None:
+            if attempt.endpoint.pool.count(dial):
+                self._transport.driver.spawn(background.finish_dial(self._transport, attempt.endpoint, dial))
+            else:
+                dial.close()
+        self._report(attempt)
+
+    def _report(self, attempt: Attempt) -> None:
+        """Passes an attempt that has ended to the application's hook."""
+        hook = self._transport.options.on_attempt
+        if hook is None or attempt.started_at is None or self._request.is_background:
+            return
+
+        result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"] = "cancelled"
+        if (response := attempt.result) is not None:
+            result = response.status if isinstance(response, Response) else _FAULT_NAMES[response.fault]
+        kind: Literal["first", "retry", "hedge"] = "first" if attempt.is_first else "retry"
+        if attempt.is_hedge:
+            kind = "hedge"
+
+        try:
+            hook(_types.Attempt(attempt.endpoint.label, monotonic() - attempt.started_at, result, kind))
+        except Exception:
+            _log.warning("on_attempt has failed, which does not affect the call", exc_info=True)
+
+    def _finish(self, attempt: Attempt, response: Response | NoResponse) -> Reply[T] | None:
         """Evaluates an attempt that has ended. If it settles the call, this returns the reply or raises the refusal."""
         has_overtaken = attempt is not self._in_flight[0]
         self._in_flight.remove(attempt)
-        endpoint, response = attempt.endpoint, attempt.task.result()
+        self._report(attempt)
+
+        endpoint = attempt.endpoint
         if isinstance(response, NoResponse):
             self._record_no_response(endpoint, response)
             return None
@@ -223,8 +285,8 @@ class Call(Generic[T]):
         self._was_sent = True
         refusal = None if 200 <= response.status < 300 else refusals.from_response(response)
         # Only a discovered address has a `cluster_id`. The response of another cluster must not set the clock.
-        if refusal is not None and refusal.type == "misdirected" and endpoint.cluster_id is not None:
-            self._record_no_response(endpoint, NoResponse(Fault.UNCONNECTED, f"{endpoint.url} is in another cluster"))
+        if refusal is not None and refusal.type == "misdirected" and endpoint.origin.cluster_id is not None:
+            self._record_no_response(endpoint, NoResponse(Fault.UNCONNECTED, f"{endpoint.label} is in another cluster"))
             return None
 
         if isinstance(refusal, RequestExpired):
@@ -233,9 +295,9 @@ class Call(Generic[T]):
             self._transport.clock.observe(response)
 
         if isinstance(refusal, TransientRefusal) and refusal.status in _AVOIDED_STATUSES:
-            self._transport.avoid(endpoint)
+            endpoint.avoid(monotonic())
         else:
-            endpoint.avoided_until = 0
+            endpoint.restore()
 
         if refusal is None or self._is_expected(refusal, response):
             reply = self._parse(endpoint, response)
@@ -243,7 +305,7 @@ class Call(Generic[T]):
                 self._refund_hedges(attempt)
             return reply
 
-        if response.headers.get("X-Quorate-Stored") == "true":
+        if response.headers.get("x-quorate-stored") == "true":
             if has_overtaken:
                 self._refund_hedges(attempt)
             raise refusal
@@ -259,15 +321,15 @@ class Call(Generic[T]):
 
     def _parse(self, endpoint: Endpoint, response: Response) -> Reply[T] | None:
         try:
-            return Reply(self._request.parse(response), endpoint, self._is_uncertain or bool(self._in_flight))
+            return Reply(self._request.parse(response), endpoint, self._is_uncertain or self._is_sent_in_flight())
         except Incomplete as incomplete:
             self._retry(endpoint, incomplete.refusal)
         except MALFORMED as error:
-            reason = f"{endpoint.url}: the response is malformed ({type(error).__name__})"
+            reason = f"{endpoint.label}: the response is malformed ({type(error).__name__})"
             self._record_no_response(endpoint, NoResponse(Fault.LOST, reason))
         return None
 
-    def _refund_hedges(self, winner: _Attempt) -> None:
+    def _refund_hedges(self, winner: Attempt) -> None:
         """Refunds the budget after an attempt has overtaken an earlier one that is still silent.
 
         Only that attempt's node was at fault, and the cluster is not slow, so the hedges have added no load.
@@ -284,7 +346,7 @@ class Call(Generic[T]):
         if failure.fault is Fault.CERTIFICATE:
             self._schedule.exclude(endpoint, until=math.inf)
 
-        self._transport.record_connection_error(endpoint)
+        endpoint.record_connection_error(monotonic())
         self._retry(endpoint, None)
 
     def _record_refusal(self, endpoint: Endpoint, refusal: Refused) -> None:
@@ -298,22 +360,32 @@ class Call(Generic[T]):
         # Another attempt of a write may still return a success or a stored response.
         self._refusal = refusal
         self._may_send = False
-        grace = self._transport.options.hedge_delay if self._request.kind is Kind.WRITE else 0
+        grace = self._hedge_delay if self._request.kind is Kind.WRITE else 0
         self._deadline = min(self._deadline, monotonic() + grace)
 
     def _retry(self, endpoint: Endpoint, refusal: Refused | None) -> None:
         self._schedule.record_failure(monotonic(), endpoint, refusal)
         self._is_retry_due = True
 
+    def _is_sent_in_flight(self) -> bool:
+        return bool(self._in_flight) and any(attempt.was_sent for attempt in self._in_flight)
+
+    def _describe_wait(self) -> str:
+        if self._is_resolving:
+            return ": a lookup has not ended"
+        if any(attempt.started_at is None for attempt in self._in_flight):
+            return ": the call was still waiting for a connection; check the option `max_connections`"
+        return ""
+
     def _failure(self, *, is_every_certificate_rejected: bool) -> Error:
         latest = self._no_response
-        cause = f": {latest.reason}" if latest else ""
+        cause = f": {latest.reason}" if latest else self._describe_wait()
         error: Error
-        if self._transport.is_closed:
+        if self._waiter.is_cancelled:
             error = Closed("the client was closed during the call")
         elif self._refusal is not None:
             error = self._refusal
-        elif self._was_sent or self._in_flight:
+        elif self._was_sent or self._is_sent_in_flight():
             error = Timeout(f"no node has responded after {monotonic() - self._started_at:.1f} s{cause}")
         elif is_every_certificate_rejected and latest and latest.fault is Fault.CERTIFICATE:
             error = CertificateRejected(f"every certificate was rejected; check the option `ca_file`{cause}")
@@ -322,5 +394,5 @@ class Call(Generic[T]):
 
         error.outcome = None
         if self._request.kind is Kind.WRITE:
-            error.outcome = "unknown" if self._is_uncertain or self._in_flight else "not_applied"
+            error.outcome = "unknown" if self._is_uncertain or self._is_sent_in_flight() else "not_applied"
         return error

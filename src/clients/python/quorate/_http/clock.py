@@ -24,10 +24,10 @@ class ClusterClock:
 
         The wall clock is consulted too, because a monotonic clock can stand still while the machine sleeps.
         """
-        if self._sent_at is None:
+        if (sent_at := self._sent_at) is None:
             return False
 
-        age, wall_age = monotonic() - self._sent_at[0], time.time() - self._sent_at[1]
+        age, wall_age = monotonic() - sent_at[0], time.time() - sent_at[1]
         # An age is negative after its clock has been set back, for example by a test library.
         return max(abs(age), abs(wall_age)) <= _AGE_SECONDS_MAX and abs(age - wall_age) < _DIVERGENCE_SECONDS
 

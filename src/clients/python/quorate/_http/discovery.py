@@ -4,8 +4,6 @@ The given endpoints are those that the application has passed to the client. Any
 shown the id of this cluster.
 """
 
-import asyncio
-import contextlib
 import logging
 import math
 from dataclasses import replace
@@ -13,8 +11,8 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from .._errors import Error
-from .endpoints import Endpoint, parse_endpoint
-from .messages import Kind, Request, Response
+from .endpoints import Origin, parse_endpoint
+from .messages import Kind, Request
 from .topology import Topology
 
 if TYPE_CHECKING:
@@ -23,37 +21,40 @@ if TYPE_CHECKING:
 _log = logging.getLogger("quorate")
 _REFRESH_SECONDS = 10
 _REFRESH_SECONDS_AFTER_FAULT = 1
-_READ_TOPOLOGY = Request(Kind.READ, "GET", "/v1/topology", lambda response: Topology(response.json()))
-_READ_CLUSTER_ID = Request(Kind.PROBE, "GET", "/readyz", lambda response: None)
+_READ_TOPOLOGY = Request(
+    Kind.READ, "GET", "/v1/topology", lambda response: Topology(response.json()), is_background=True
+)
 
 
 class Discovery:
-    def __init__(self, transport: "Transport", given: list[Endpoint]) -> None:
+    def __init__(self, transport: "Transport", given: list[Origin]) -> None:
         self._transport = transport
         self._given = given
-        self._requires_tls = any(endpoint.url.startswith("https:") for endpoint in given)
-
-        self._topology: Topology | None = None
-        self._nodes: dict[int, Endpoint] = {}
-        self._verifying: set[Endpoint] = set()
-
-        self._is_refreshing = False
+        self._requires_tls = any(origin.tls is not None for origin in given)
+        self._known: tuple[Topology, dict[int, Origin]] | None = None  # One value, so that threads see both or neither.
         self._refreshed_at = -math.inf
-        self.has_seen_fault = False  # The Transport sets it when it avoids an endpoint after a failure.
+        self._busy_until = -math.inf  # The deadline of the refresh in flight.
 
-    def order(self, key: bytes | None) -> list[Endpoint]:
-        """Returns the endpoints in the order of preference. It also starts a refresh if one is due."""
-        interval = _REFRESH_SECONDS_AFTER_FAULT if self.has_seen_fault else _REFRESH_SECONDS
-        if not self._is_refreshing and monotonic() >= self._refreshed_at + interval:
-            self._is_refreshing = True
-            self._refreshed_at = monotonic()
-            self.has_seen_fault = False
-            self._transport.spawn(self._refresh())
+    def origins(self) -> list[Origin]:
+        return list(self._known[1].values()) if self._known else []
 
-        if self._topology is None:
+    def order(self, key: bytes | None) -> list[Origin]:
+        """Returns the origins in the order of preference."""
+        if self._known is None:
             return self._given
-        discovered = [self._nodes[node] for node in self._topology.order(key) if node in self._nodes]
-        return discovered + [endpoint for endpoint in self._given if endpoint not in discovered]
+
+        topology, nodes = self._known
+        discovered = [nodes[node] for node in topology.order(key) if node in nodes]
+        return discovered + [origin for origin in self._given if origin not in discovered]
+
+    def refresh_if_due(self, now: float, origins: list[Origin]) -> None:
+        has_seen_fault = any(
+            endpoint.avoided_at >= self._refreshed_at for origin in origins for endpoint in origin.endpoints()
+        )
+        interval = _REFRESH_SECONDS_AFTER_FAULT if has_seen_fault else _REFRESH_SECONDS
+        if now >= self._busy_until and now >= self._refreshed_at + interval:
+            self._refreshed_at, self._busy_until = now, now + self._transport.options.timeout
+            self._transport.driver.spawn(self._refresh())
 
     async def _refresh(self) -> None:
         try:
@@ -62,15 +63,15 @@ class Discovery:
         except Error as error:
             _log.debug("reading the topology failed, so the known nodes are kept: %s", error)
         finally:
-            self._is_refreshing = False
+            self._busy_until = -math.inf
 
     def _adopt(self, topology: Topology) -> None:
         # A node that is also a given endpoint keeps that object, so that both are avoided as one.
-        known = {node.url: node for node in self._nodes.values() if node.cluster_id == topology.cluster_id}
-        known |= {endpoint.url: endpoint for endpoint in self._given}
+        previous = self.origins()
+        known = {origin.url: origin for origin in previous if origin.cluster_id == topology.cluster_id}
+        known |= {origin.url: origin for origin in self._given}
 
-        self._topology = topology
-        self._nodes = {}
+        nodes = {}
         for node, address in topology.urls.items():
             try:
                 url = parse_endpoint(address)
@@ -78,18 +79,14 @@ class Discovery:
                 continue
             # The client's token must not travel in plain text if the application has chosen TLS.
             if url.startswith("https:") or not self._requires_tls:
-                self._nodes[node] = known.get(url) or Endpoint(url, topology.cluster_id, is_usable=False)
+                nodes[node] = known.get(url) or self._transport.create_origin(url, topology.cluster_id)
+        self._known = topology, nodes
 
-        for endpoint in self._nodes.values():
-            if not endpoint.is_usable and endpoint not in self._verifying:
-                self._verifying.add(endpoint)
-                self._transport.spawn(self._verify(endpoint))
+        for origin in previous:
+            if origin not in nodes.values() and origin not in self._given:
+                origin.close()
 
-    async def _verify(self, endpoint: Endpoint) -> None:
-        """Requests the id without a Call, because the time of another cluster must not reach the clock."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._transport.options.timeout):
-                response = await self._transport.exchange(Endpoint(endpoint.url), _READ_CLUSTER_ID, lambda: None)
-            if isinstance(response, Response):
-                endpoint.is_usable = response.headers.get("X-Quorate-Cluster-Id") == endpoint.cluster_id
-        self._verifying.discard(endpoint)
+        for origin in nodes.values():
+            for endpoint in origin.endpoints():
+                endpoint.needs_verification = not endpoint.is_usable
+        self._transport.maintain(list(nodes.values()), monotonic())

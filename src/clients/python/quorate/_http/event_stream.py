@@ -1,11 +1,11 @@
 """Reads server-sent events from a response."""
 
-import asyncio
 from collections import deque
-from collections.abc import Callable
 from typing import NamedTuple
 
-import aiohttp
+from .connection import Connection
+
+PROGRESS_SECONDS = 0.5  # The interval of `progress` events. Each states that all changes up to `age_ms` ago were sent.
 
 
 class ServerEvent(NamedTuple):
@@ -15,25 +15,18 @@ class ServerEvent(NamedTuple):
 
 
 class EventStream:
-    def __init__(self, response: aiohttp.ClientResponse, on_close: Callable[["EventStream"], None]) -> None:
+    def __init__(self, connection: Connection) -> None:
         self.events: deque[ServerEvent] = deque()
-        self._response = response
-        self._on_close = on_close
+        self.connection = connection
         self._partial_line = b""
         self._fields: dict[bytes, bytes] = {}
 
-    async def receive(self, silence_max: float | None) -> bool:
-        """Appends the next events, if any are complete. Returns False if the stream has ended, broken or is silent."""
-        try:
-            async with asyncio.timeout(silence_max):
-                chunk = await self._response.content.readany()
-        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError):
-            return False
-
-        *lines, self._partial_line = (self._partial_line + chunk).split(b"\n")
+    def parse(self) -> None:
+        """Appends the events that are complete in the bytes which the connection has received."""
+        chunks, self.connection.response.chunks = self.connection.response.chunks, []
+        *lines, self._partial_line = b"".join([self._partial_line, *chunks]).split(b"\n")
         for line in lines:
             self._read_line(line.removesuffix(b"\r"))
-        return bool(chunk)
 
     def _read_line(self, line: bytes) -> None:
         # This is not a general parser of server-sent events. It relies on what a node sends: every event has a name
@@ -47,7 +40,3 @@ class EventStream:
         if b"event" in fields:
             cursor = fields[b"id"].decode("latin-1") if b"id" in fields else None
             self.events.append(ServerEvent(fields[b"event"].decode("latin-1"), cursor, fields.get(b"data", b"")))
-
-    def close(self) -> None:
-        self._response.close()
-        self._on_close(self)

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from .._backend import Fill, Lookup
 from .._errors import CacheUnavailable, Refused, StaleFence, VersionMismatch
-from .._options import Key, Settings
+from .._options import Duration, Key, Settings
 from .._types import Entry
 from . import api, encoding
 from .call import Call
@@ -30,7 +30,9 @@ def is_refresh_due(entry: Entry, refresh_ms: int) -> bool:
     return bool(refresh_ms) and entry.expires_in_ms is not None and entry.expires_in_ms <= refresh_ms
 
 
-async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Lookup:
+async def read(
+    transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int, timeout: Duration | None
+) -> Lookup:
     """Reads a key, and requests its lease if it is missing or due for a refresh.
 
     A read with `fill` cannot be hedged (sent to a second node while the first is silent), because the losing copy would
@@ -43,9 +45,9 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
             return None, True
         return response.body, is_refresh_due(encoding.read_entry(response.json()), refresh_ms)
 
-    first_read = api.key_request(transport, "GET", key, parse_first_read)
+    first_read = api.key_request(transport, "GET", key, parse_first_read, timeout)
     schedule = transport.schedule(first_read)
-    deadline = monotonic() + transport.options.timeout + wait_ms / 1000
+    deadline = monotonic() + transport.options.call_timeout(timeout) + wait_ms / 1000
     failure: CacheUnavailable | None = None
     while True:
         try:
@@ -56,19 +58,21 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
         if not needs_lease:
             return data, 0  # The token 0 means that the value can be used, and that there is no lease.
 
-        request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms)
+        request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms, timeout)
         request.token = first_read.token
         request.was_attempted = failure is not None
-        attempt_deadline = min(deadline, monotonic() + request.wait + _FILL_READ_SILENCE_SECONDS)
         try:
-            return (await Call(transport, request, schedule, attempt_deadline).run(only=reply.endpoint)).value
+            call = Call(transport, request, schedule, deadline)
+            return (await call.run_at(reply.endpoint, _FILL_READ_SILENCE_SECONDS)).value
         except CacheUnavailable as error:
             if data is not None:  # The value is still valid, and a later caller will refresh it.
                 return data, 0
             failure = error
 
 
-def _lease_request(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Request[Lookup]:
+def _lease_request(
+    transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int, timeout: Duration | None
+) -> Request[Lookup]:
     query = f"&fill={lease_ms}ms"
     if refresh_ms:
         query += f"&refresh={refresh_ms}ms"
@@ -76,8 +80,8 @@ def _lease_request(transport: Transport, key: Key, lease_ms: int, refresh_ms: in
         query += f"&wait={wait_ms}ms"
 
     # Half of the call's timeout leaves time for a second node.
-    request = api.key_request(transport, "GET", key, _parse_lookup)
-    request.target = api.target(request.target.partition("?")[0], transport.options.timeout / 2, query)
+    request = api.key_request(transport, "GET", key, _parse_lookup, timeout)
+    request.target = api.target(request.target.partition("?")[0], transport.options.call_timeout(timeout) / 2, query)
     request.wait = wait_ms / 1000
     return request
 
@@ -88,16 +92,16 @@ def _parse_lookup(response: Response) -> Lookup:
     The token is positive if the lease was granted, and None if the key is missing and another caller has the lease. It
     is 0 for a hit, and for a key that is cached as absent.
     """
-    token = int(response.headers.get("X-Quorate-Fill", 0))
+    token = int(response.headers.get("x-quorate-fill", 0))
     if response.status != 404:
         encoding.read_entry(response.json())  # This only checks that the body is well formed.
         return response.body, token
-    if token or "detail=absent" in response.headers.get("Cache-Status", ""):
+    if token or "detail=absent" in response.headers.get("cache-status", ""):
         return None, token
     return None, None
 
 
-async def fill(transport: Transport, loaded: Fill, settings: Settings) -> bool:
+async def fill(transport: Transport, loaded: Fill, settings: Settings, timeout: Duration | None) -> bool:
     if loaded.data is None and not settings.absent_ttl_ms:
         await release(transport, loaded.key, loaded.token)
         return False
@@ -107,7 +111,7 @@ async def fill(transport: Transport, loaded: Fill, settings: Settings) -> bool:
         body = json.loads(loaded.data) | ({"ttl_ms": settings.ttl_ms} if settings.ttl_ms else {})
     if loaded.tags:
         body["tags"] = loaded.tags
-    return await _send_with_token(transport, "PUT", loaded.key, loaded.token, body)
+    return await _send_with_token(transport, "PUT", loaded.key, loaded.token, body, timeout)
 
 
 async def renew(transport: Transport, key: Key, token: int, lease_ms: int) -> bool:
@@ -118,9 +122,12 @@ async def release(transport: Transport, key: Key, token: int) -> bool:
     return await _send_with_token(transport, "DELETE", key, token, None)
 
 
-async def _send_with_token(transport: Transport, method: str, key: Key, token: int, body: object) -> bool:
+async def _send_with_token(
+    transport: Transport, method: str, key: Key, token: int, body: object, timeout: Duration | None = None
+) -> bool:
     """Returns whether the token was valid. Hedging needs no idempotency key here, because a fill succeeds only once."""
-    request = api.key_request(transport, method, key, lambda response: None)
+    request = api.key_request(transport, method, key, lambda response: None, timeout)
+    request.is_urgent = method != "PUT"
     request.headers["X-Quorate-Fill"] = str(token)
     request.body = None if body is None else encoding.to_json(body)
     try:
@@ -131,17 +138,26 @@ async def _send_with_token(transport: Transport, method: str, key: Key, token: i
 
 
 def _lock_request(
-    transport: Transport, method: str, name: str, query: str, parse: Callable[[Response], T]
+    transport: Transport,
+    method: str,
+    name: str,
+    query: str,
+    parse: Callable[[Response], T],
+    timeout: Duration | None = None,
 ) -> Request[T]:
     path = f"/v1/locks/{transport.options.namespace_segment}/{quote(name, safe='')}"
+    target = api.hedged_target(transport, path, query, timeout)
     # The cluster stores a lock as the key `lock:NAME`, so that key decides which nodes to prefer.
-    return Request(Kind.WRITE, method, api.hedged_target(transport, path, query), parse, key=f"lock:{name}".encode())
+    return Request(Kind.WRITE, method, target, parse, key=f"lock:{name}".encode(), timeout=timeout)
 
 
-async def put_lock(transport: Transport, name: str, body: dict[str, Any], wait_ms: int) -> int | None:
+async def put_lock(
+    transport: Transport, name: str, body: dict[str, Any], wait_ms: int, timeout: Duration | None = None
+) -> int | None:
     """Acquires or renews a lock, and returns its fencing token. Returns None if it has another owner, or was lost."""
     query = f"&wait={wait_ms}ms" if wait_ms else ""
-    request = _lock_request(transport, "PUT", name, query, lambda response: int(response.json()["fence"]))
+    request = _lock_request(transport, "PUT", name, query, lambda response: int(response.json()["fence"]), timeout)
+    request.is_urgent = "fence" in body
     request.body = encoding.to_json(body)
     request.wait = wait_ms / 1000
     try:
@@ -154,6 +170,7 @@ async def put_lock(transport: Transport, name: str, body: dict[str, Any], wait_m
 
 async def release_lock(transport: Transport, name: str, owner: str) -> bool:
     request = _lock_request(transport, "DELETE", name, f"&owner={owner}", lambda response: response.json()["released"])
+    request.is_urgent = True
     return bool((await transport.send_idempotent(request)).value)
 
 

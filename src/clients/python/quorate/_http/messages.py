@@ -27,7 +27,7 @@ class Kind(enum.Enum):
 @dataclass(slots=True)
 class Response:
     status: int
-    headers: Mapping[str, str]  # Names are case-insensitive.
+    headers: Mapping[str, str]  # The names are in lower case.
     body: bytes
     sent_at: float  # The monotonic time, in seconds, at which the attempt started.
     sent_at_wall: float  # The same moment by the wall clock.
@@ -35,11 +35,11 @@ class Response:
     stream: EventStream | None = None  # The open stream of a STREAM request.
 
     def json(self) -> Any:
-        return json.loads(self.body)
+        return json.loads(self.body.decode())
 
     @property
     def cluster_time_ms(self) -> int | None:
-        text = self.headers.get("X-Quorate-Cluster-Time-Ms", "")
+        text = self.headers.get("x-quorate-cluster-time-ms", "")
         return int(text) if text.isdecimal() else None
 
 
@@ -69,8 +69,15 @@ class Request(Generic[T]):
     wait: float = 0  # The seconds for which the request may wait at the node on purpose.
     accepts_miss: bool = False  # Whether `parse` also gets the 404 of a missing key.
     timeout: Duration | None = None  # The call's own timeout, which replaces that of the client.
+    is_urgent: bool = False  # Whether it is a renewal or a release, which must not wait for other calls.
+    is_background: bool = False  # Whether it belongs to no call of the application, so that the hook omits it.
     token: Token | None = None  # The Transport sets it when the call begins.
     was_attempted: bool = False  # Whether the hook must report the next attempt as a retry or a hedge.
+
+    @property
+    def may_queue(self) -> bool:
+        """Whether its connection counts towards the limit."""
+        return not (self.wait or self.is_urgent or self.kind is Kind.PROBE or self.kind is Kind.STREAM)
 
 
 # The errors that come from reading a body which is not JSON, or which has another structure.

@@ -12,6 +12,7 @@ from .._types import Attempt
 from .endpoints import parse_endpoint
 
 DEFAULT_ENDPOINT = "127.0.0.1:7070"
+_EARLY_HEDGE_SECONDS_MIN = 0.02
 _TOKEN = re.compile(r"[!-~]+")
 
 
@@ -22,7 +23,7 @@ class ClientOptions(LoadOptions, total=False):
     """The namespace of all keys: `default` by default."""
     token: str | Callable[[], str] | None
     """The credential for a cluster with authentication, or a function that returns it, once for each call. The function
-    runs in the client's event loop, so it must neither block nor use the client.
+    runs in the calling thread or task, and must not use the client.
     """
     ca_file: str | os.PathLike[str] | None
     """A PEM file with the CAs, which replace those of the system. All endpoints then use `https`."""
@@ -34,14 +35,20 @@ class ClientOptions(LoadOptions, total=False):
     """The time for a call, with all its attempts: 5 seconds by default."""
     hedge_delay: Duration
     """The silence after which a call also tries another endpoint: 0.3 seconds by default."""
+    max_connections: int
+    """The most connections to one endpoint: 64 by default. Further calls wait for one of them."""
     discovery: bool
     """Whether to learn the other nodes, and to route by key. It is off by default."""
     on_attempt: Callable[[Attempt], object] | None
-    """A function that receives each attempt when it ends. It runs in the client's event loop, so it must neither block
-    nor use the client. Its errors are only logged.
+    """A function that receives each attempt when it ends. It runs in the calling thread or task, so it must neither
+    block nor use the client. Its errors are only logged.
     """
     serializer: Serializer | None
     """An object such as `pickle`, which converts all values to bytes. By default, values are stored as JSON."""
+
+
+class TokenFailure(Error):
+    """The application's token function has failed."""
 
 
 class Token:
@@ -67,9 +74,9 @@ class HttpOptions:
             raise TypeError(f"unknown option {unknown.pop()!r}: expected one of {', '.join(known)}")
 
         # An application that configures TLS expects it, so its token must never travel in clear text.
-        self.tls = _tls_context(options)
+        self._tls = _tls_context(options)
         texts = [endpoints] if isinstance(endpoints, str) else endpoints
-        self.urls = list(dict.fromkeys(parse_endpoint(text, requires_tls=self.tls is not None) for text in texts))
+        self.urls = list(dict.fromkeys(parse_endpoint(text, requires_tls=self._tls is not None) for text in texts))
         if not self.urls:
             raise ValueError("invalid endpoints: expected at least one")
 
@@ -86,9 +93,21 @@ class HttpOptions:
 
         self.timeout = milliseconds("timeout", options.get("timeout", 5)) / 1000
         self.hedge_delay = milliseconds("hedge_delay", options.get("hedge_delay", 0.3)) / 1000
+        self.max_connections = options.get("max_connections", 64)
+        if not isinstance(self.max_connections, int) or isinstance(self.max_connections, bool):
+            raise TypeError(f"invalid max_connections {self.max_connections!r}: expected an int")
+        if self.max_connections < 1:
+            raise ValueError(f"invalid max_connections {self.max_connections}: expected at least 1")
+
         self.discovery = options.get("discovery", False)
         if not isinstance(self.discovery, bool):  # The string "false" would count as true.
             raise TypeError(f"invalid discovery {self.discovery!r}: expected True or False")
+
+    def tls_for(self, url: str) -> ssl.SSLContext | None:
+        if not url.startswith("https:"):
+            return None
+        self._tls = self._tls or ssl.create_default_context()  # Loading the system's CAs is slow, and rarely needed.
+        return self._tls
 
     def current_token(self) -> Token | None:
         if not callable(self._token):
@@ -97,13 +116,19 @@ class HttpOptions:
         try:
             return Token(self._token())
         except Exception as cause:
-            error = Error(f"the token function has raised an error or returned no token ({type(cause).__name__})")
+            error = TokenFailure(
+                f"the token function has raised an error or returned no token ({type(cause).__name__})"
+            )
             error.outcome = "not_applied"
             raise error from cause
 
     def call_timeout(self, timeout: Duration | None) -> float:
         """Returns the timeout of a call, which may have its own."""
         return self.timeout if timeout is None else milliseconds("timeout", timeout) / 1000
+
+    def call_hedge_delay(self, timeout: Duration | None) -> float:
+        """Returns the hedge delay of a call, which is shorter than the client's if the call has little time."""
+        return min(self.hedge_delay, max(self.call_timeout(timeout) / 3, _EARLY_HEDGE_SECONDS_MIN))
 
     def describe(self) -> str:
         """Returns the arguments of the client's repr, which must not contain the token."""

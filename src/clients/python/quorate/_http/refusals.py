@@ -58,19 +58,19 @@ def from_response(response: Response) -> Refused:
         problem = None
 
     error = from_problem(response.status, problem if isinstance(problem, dict) else {})
-    if error.retry_after is None and "Retry-After" in response.headers:
+    if error.retry_after is None and "retry-after" in response.headers:
         error.retry_after = _retry_after(response.headers)
     return error
 
 
 def _retry_after(headers: Mapping[str, str]) -> float | None:
-    text = headers["Retry-After"].strip()
+    text = headers["retry-after"].strip()
     if text.isdecimal():
         return float(text)
 
     # A date is compared with the sender's own time if possible, because the local clock may differ from it.
     try:
-        now = parsedate_to_datetime(headers["Date"]) if "Date" in headers else datetime.now(UTC)
+        now = parsedate_to_datetime(headers["date"]) if "date" in headers else datetime.now(UTC)
         return max(0, (parsedate_to_datetime(text) - now).total_seconds())
     except (ValueError, TypeError):
         return None

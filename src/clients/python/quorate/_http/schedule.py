@@ -1,8 +1,8 @@
 """Decides where and when a call sends its next attempt.
 
 Each call has one Schedule. It prefers the endpoint with the fewest of the call's attempts in flight, then one that is
-not avoided because of a recent failure, and then the one that was tried least. Only a repeated attempt at an endpoint
-waits for the backoff.
+not avoided because of a recent failure, then another name, and then the one that was tried least. Only a repeated
+attempt at an endpoint waits for the backoff.
 
 A call can have several attempts in flight because it hedges: if its attempts are silent, it sends another one without
 ending them.
@@ -13,29 +13,44 @@ import random
 from collections.abc import Sequence
 
 from .._errors import Refused
-from .endpoints import Endpoint
+from .endpoints import Endpoint, Origin
 
 _BACKOFF_SECONDS_MIN = 0.02
 _BACKOFF_SECONDS_MAX = 0.4
 
 
 class Schedule:
-    def __init__(self, endpoints: Sequence[Endpoint]) -> None:
-        self._endpoints = endpoints  # They are in the order of preference.
+    def __init__(self, origins: Sequence[Origin]) -> None:
+        self.origins = origins  # They are in the order of preference.
         self._attempts: dict[Endpoint, int] = {}
         self._excluded_until: dict[Endpoint, float] = {}
+        self._all_excluded_until = 0.0
         self._backoff = _BACKOFF_SECONDS_MIN
         self._backoff_until = 0.0
 
     def choose(self, now: float, in_flight: Sequence[Endpoint]) -> Endpoint | float:
         """Returns the endpoint for an attempt, or else the time at which to choose again."""
-        usable = [endpoint for endpoint in self._endpoints if endpoint.is_usable]
-        allowed = [endpoint for endpoint in usable if self._excluded_until.get(endpoint, 0) <= now]
-        if not allowed:
-            return min((self._excluded_until[endpoint] for endpoint in usable), default=math.inf)
+        if now < self._all_excluded_until:
+            return self._all_excluded_until
 
-        def rank(endpoint: Endpoint) -> tuple[int, bool, int]:
-            return in_flight.count(endpoint), endpoint.avoided_until > now, self._attempts.get(endpoint, 0)
+        allowed = []
+        allowed_at = math.inf
+        for origin in self.origins:
+            for endpoint in origin.endpoints():
+                if not endpoint.is_usable:
+                    continue
+                if not self._attempts and not endpoint.is_avoided(now):  # No other endpoint can rank higher.
+                    return endpoint
+                if (excluded_until := self._excluded_until.get(endpoint, 0)) <= now:
+                    allowed.append(endpoint)
+                else:
+                    allowed_at = min(allowed_at, excluded_until)
+        if not allowed:
+            return allowed_at
+
+        def rank(endpoint: Endpoint) -> tuple[int, bool, int, int]:
+            same_name = sum(other.origin.authority == endpoint.origin.authority for other in in_flight)
+            return in_flight.count(endpoint), endpoint.is_avoided(now), same_name, self._attempts.get(endpoint, 0)
 
         best = min(allowed, key=rank)
         if best in self._attempts and now < self._backoff_until:
@@ -54,8 +69,10 @@ class Schedule:
 
         # A 503 describes one node. Other refusals, such as a rate limit, would be the same at every node.
         if refusal is not None and refusal.retry_after is not None:
-            for delayed in [endpoint] if refusal.status == 503 else self._endpoints:
-                self.exclude(delayed, now + refusal.retry_after)
+            if refusal.status == 503:
+                self.exclude(endpoint, now + refusal.retry_after)
+            else:
+                self._all_excluded_until = max(self._all_excluded_until, now + refusal.retry_after)
 
     def exclude(self, endpoint: Endpoint, until: float) -> None:
         self._excluded_until[endpoint] = max(until, self._excluded_until.get(endpoint, 0))

@@ -18,6 +18,8 @@ def slot_of(key: bytes) -> int:
 class Topology:
     def __init__(self, document: Any) -> None:
         self.cluster_id = str(document["cluster_id"])
+        if not self.cluster_id.isprintable():  # It is sent in a header.
+            raise ValueError("the cluster's id is not printable")
         self.urls = {int(node["id"]): str(node["url"]) for node in document["nodes"] if node.get("url")}
 
         groups = {group["id"]: (group.get("leader"), list(group["replicas"])) for group in document["groups"]}

@@ -1,7 +1,7 @@
 """A change feed that resumes at another node, from the cursor of its latest event."""
 
-import asyncio
 import json
+import os
 import random
 from time import monotonic
 from typing import Any, cast
@@ -11,15 +11,18 @@ from .._errors import CacheUnavailable, CertificateRejected, Closed
 from .._options import Key
 from .._types import Event
 from . import api, encoding
+from .call import Call
+from .drivers import Waiter
 from .endpoints import Endpoint
-from .event_stream import EventStream, ServerEvent
+from .event_stream import PROGRESS_SECONDS, EventStream, ServerEvent
 from .messages import MALFORMED, Kind, Request
+from .options import TokenFailure
 from .transport import Transport
 
-_PROGRESS_SECONDS = 0.5  # The interval of `progress` events. Each states that all changes up to `age_ms` ago were sent.
 _SILENCE_SECONDS_MAX = 2
 _LAG_SECONDS_MAX = 2  # The feed leaves a node whose `age_ms` has been above this limit for this long.
 _RESUME_PAUSE_SECONDS = 0.02  # It keeps a stream that always breaks at once from causing a busy loop.
+_TOKEN_PAUSE_SECONDS = 0.2
 _REPORTED_EVENTS = {"put", "delete", "expire", "evict", "invalidate", "reset"}
 
 
@@ -30,40 +33,62 @@ class Feed:
     """
 
     def __init__(self, transport: Transport, prefix: Key, after: str | None) -> None:
-        self.transport = transport
+        if after is not None and not (isinstance(after, str) and after.isprintable()):  # It is sent in a header.
+            raise ValueError(f"invalid after {after!r}: expected the cursor of an event")
+
+        self._transport = transport
         self._prefix = encoding.key_bytes(prefix)
         self._cursor = after  # The position of the latest event in the stream of changes.
         self._source: tuple[EventStream, Endpoint] | None = None
-        self._resumption: asyncio.Task[None] | None = None
         self._lagging_since: float | None = None
-        self._is_closed = False
+        self._waiter: Waiter = transport.driver.waiter()  # Cancelling it closes the feed.
+        self._is_reading = False
+        self._is_ended = False
+        self._process_id = os.getpid()
 
     async def open(self) -> None:
-        query = f"&progress={encoding.duration(_PROGRESS_SECONDS)}"
+        query = f"&progress={encoding.duration(PROGRESS_SECONDS)}"
         query += f"&prefix={quote(encoding.text_prefix(self._prefix), safe='')}"
-        path = f"/v1/watch/{self.transport.options.namespace_segment}"
-        target = api.hedged_target(self.transport, path, query)
+        transport = self._transport
+        target = api.hedged_target(transport, f"/v1/watch/{transport.options.namespace_segment}", query)
         request = Request(Kind.STREAM, "GET", target, lambda response: cast(EventStream, response.stream))
-        request.wait = _PROGRESS_SECONDS  # If no key changes, the first cursor arrives with the first `progress`.
         if self._cursor is not None:
             request.headers["Last-Event-ID"] = self._cursor
 
-        reply = await self.transport.send(request)
+        deadline = monotonic() + transport.options.timeout
+        reply = await Call(transport, request, transport.schedule(request), deadline).run(self._waiter)
         self._source = (reply.value, reply.endpoint)
         self._lagging_since = None
+        transport.on_close.add(self.close)
 
     async def next(self) -> Event | None:
         """Returns the next event, or None once the feed is closed. Cancelling this call loses no event."""
-        while not self._is_closed:
-            if self.transport.is_closed:
-                raise Closed("the client of this watch is closed")
+        if self._process_id != os.getpid():
+            raise RuntimeError("this watch is not open in this process: call watch() again after a fork")
+        if self._is_reading:
+            raise RuntimeError("another caller is waiting for an event of this watch: call watch() for each reader")
+
+        try:
+            self._is_reading = True
+            event = await self._next()
+        finally:
+            self._is_reading = False
+            if self._waiter.is_cancelled:
+                self.close()
+
+        if event is None and self._transport.is_closed and not self._is_ended:
+            raise Closed("the client of this watch is closed")
+        return event
+
+    async def _next(self) -> Event | None:
+        while not self._waiter.is_cancelled and not self._transport.is_closed:
             if self._source is None:
-                await self._await_resumption()
+                await self._resume()
                 continue
 
             stream, _ = self._source
             if not stream.events:
-                if not await stream.receive(_SILENCE_SECONDS_MAX):
+                if not await self._receive(stream) and not self._waiter.is_cancelled:
                     self._leave_node()
                 continue
 
@@ -75,6 +100,20 @@ class Feed:
                 if event is not None:
                     return event
         return None
+
+    async def _receive(self, stream: EventStream) -> bool:
+        """Waits for more bytes. Returns False if the stream has ended, has broken or is silent."""
+        connection = stream.connection
+        until = monotonic() + _SILENCE_SECONDS_MAX
+        try:
+            while not connection.response.is_complete and not self._waiter.is_cancelled and monotonic() < until:
+                await self._waiter.wait([connection.interest()], until)
+                if connection.receive():
+                    stream.parse()
+                    return True
+        except OSError:
+            pass
+        return False
 
     def _read(self, received: ServerEvent) -> Event | None:
         """Advances the cursor. Returns the event, unless it is not meant for the application."""
@@ -106,37 +145,43 @@ class Feed:
         if self._source is not None:
             stream, endpoint = self._source
             self._source = None
-            stream.close()
-            self.transport.avoid(endpoint)
-
-    async def _await_resumption(self) -> None:
-        # The resumption is a task, so that `close` can interrupt it.
-        resumption = self._resumption = self._resumption or self.transport.spawn(self._resume())
-        await asyncio.wait([resumption])
-        self._resumption = None
-        if not resumption.cancelled():
-            resumption.result()
+            stream.connection.close()
+            endpoint.avoid(monotonic())
 
     async def _resume(self) -> None:
         pause = _RESUME_PAUSE_SECONDS * random.uniform(0.5, 1)
         while True:
-            await asyncio.sleep(pause)
+            await self._transport.sleep(pause, self._waiter)
+            if self._waiter.is_cancelled:
+                return
+
             try:
                 return await self.open()
+            except Closed:
+                return
             except CertificateRejected:
                 raise
+            except TokenFailure:
+                pause = _TOKEN_PAUSE_SECONDS
             except CacheUnavailable as error:
                 pause = max(_RESUME_PAUSE_SECONDS, getattr(error, "retry_after", None) or 0)
 
-    async def close(self) -> None:
-        self._is_closed = True
-        if (resumption := self._resumption) is not None:
-            resumption.cancel()
-            await asyncio.gather(resumption, return_exceptions=True)
+    def end(self) -> None:
+        """Closes the feed for the application, whose iteration then ends without an error."""
+        self._is_ended = True
+        self.close()
 
-        if self._source is not None:
-            self._source[0].close()
+    def close(self) -> None:
+        """Never waits, because the interpreter may call it at exit for a generator that is suspended in a watch."""
+        if self._process_id != os.getpid():  # The stream belongs to the parent process.
+            return
+
+        self._transport.on_close.discard(self.close)
+        self._waiter.cancel()
+        # A reader closes the connection itself, because its socket must stay open while it is being polled.
+        if not self._is_reading and (source := self._source) is not None:
             self._source = None
+            source[0].connection.close()
 
 
 def _read_event(name: Any, cursor: str, fields: Any) -> Event:
