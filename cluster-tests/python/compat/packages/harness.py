@@ -381,9 +381,11 @@ class Target:
 
         defaults = {"client": self.client, "origin": self.origin.url, "lease_ms": LONG_MS, "timeout_ms": LONG_MS}
         if self.is_http:
-            # A busy machine must not cause hedges (further requests after a silence) in the scenarios that
-            # count requests.
-            defaults |= {"endpoints": addresses, "hedge_delay_ms": LONG_MS}
+            defaults["endpoints"] = addresses
+            # A hedge (a further request after a silence) must not disturb the scenarios that count requests, nor hide
+            # a call that hangs. The timeout must be long too, because a call hedges after a third of it.
+            if "hedge_delay_ms" not in settings:
+                defaults |= {"hedge_delay_ms": LONG_MS, "timeout_ms": ENDLESS_MS}
         else:
             defaults |= {"mode": self.mode, "addresses": addresses, "service": "quorate"}
         settings = {name: value for name, value in (defaults | settings).items() if value is not None}
