@@ -135,6 +135,11 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
             await (await self.client(endpoint)).set_many({"a": 1, "b": 2})
         self.assertEqual(raised.exception.outcome, "unknown")
 
+    async def test_batch_that_a_proxy_finds_too_large_is_halved(self):
+        endpoint, heads = await self.endpoint((413, {}), *[(200, {"results": [WRITTEN]})] * 2)
+        await (await self.client(endpoint)).set_many({"a": 1, "b": 2})
+        self.assertEqual(len(heads), 3)
+
     async def test_read_that_is_always_too_large_fails(self):
         endpoint, _ = await self.endpoint((200, {"results": [{"status": 413, "type": "/problems/too-large"}]}))
         with self.assertRaises(quorate.TooLarge):

@@ -116,6 +116,15 @@ class NameTests(SimulatedTestCase):
         self.assertEqual((type(ended[1]), ended[1].outcome), (quorate.Unreachable, "not_applied"))
         self.assertEqual([ms for ms, _ in self.simulation.lookups], [0, 1000, 2000, 3000, 4000])
 
+    def test_one_call_follows_a_name_that_has_moved_from_a_silent_address(self):
+        self.simulation.names = {"name": (0, [A])}
+        self.simulation.latency[A] = math.inf
+        self.connect("name")
+        ended = self.get_at(0)
+        self.simulation.names = {"name": (0, [B])}
+        self.simulation.run_until(5000)
+        self.assertEqual((ended, self.requests()[-1]), ([1500, None], (1500, B)))
+
     def check_dial(self, ms, lookup, expected):
         self.simulation.names = {"name": (0, [A])}
         self.simulation.latency[A] = math.inf

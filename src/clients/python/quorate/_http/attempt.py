@@ -3,6 +3,7 @@
 import math
 import ssl
 import time
+from time import monotonic
 from typing import Any
 
 from .connection import Connection
@@ -95,6 +96,7 @@ class Attempt:
             if self._lookup_until is None:
                 origin.host.look_up_if_due(now)
                 self._lookup_until = origin.host.lookup_started_at + self._hedge_delay
+                now = monotonic()  # The lookup may have run in this thread.
             if now < self._lookup_until and origin.host.wakes(self._waiter):
                 return False
         if not endpoint.is_listed():

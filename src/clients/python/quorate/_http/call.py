@@ -94,7 +94,7 @@ class Call(Generic[T]):
         try:
             now = monotonic()
             if only is not None and now < self._deadline and not waiter.is_cancelled:
-                self._start(only, now)
+                self._start(only)
 
             while now < self._deadline and not waiter.is_cancelled:
                 until = self._send_due_attempt(now) if self._may_send else math.inf
@@ -138,7 +138,11 @@ class Call(Generic[T]):
 
     def _advance(self, now: float) -> Reply[T] | None:
         for attempt in self._in_flight.copy():
-            if attempt.started_at is None and (now >= self._deadline or self._move(attempt, now)):
+            # After the deadline, sending a write would only make its outcome unknown.
+            is_late = now >= self._deadline and attempt.result is None and not attempt.was_sent
+            if is_late or attempt not in self._in_flight:
+                continue
+            if attempt.started_at is None and self._move(attempt, now):
                 continue
             if attempt.result is None:
                 attempt.advance(now)
@@ -162,7 +166,7 @@ class Call(Generic[T]):
         self._in_flight.remove(waiting)
         self._request.was_attempted &= not waiting.is_first
         if self._may_send and isinstance(choice, Endpoint):
-            self._start(choice, now, is_hedge=waiting.is_hedge, is_forced=waiting.is_forced)
+            self._start(choice, is_hedge=waiting.is_hedge, is_forced=waiting.is_forced)
         else:
             self._is_retry_due = True
         return True
@@ -174,7 +178,7 @@ class Call(Generic[T]):
             return hedge_time
 
         in_flight = [attempt.endpoint for attempt in self._in_flight]
-        if self._no_response or self._refusal:
+        if self._in_flight or self._no_response or self._refusal:  # For the first attempt, `schedule` has done it.
             self._transport.maintain(self._schedule.origins, now)
         choice = self._schedule.choose(now, in_flight)
         if not isinstance(choice, Endpoint):
@@ -185,7 +189,7 @@ class Call(Generic[T]):
                 return min(choice, lookup_at)
 
         if self._is_retry_due:
-            self._start(choice, now)
+            self._start(choice)
         elif not self._hedge(now, choice):
             return now + _BUDGET_POLL_SECONDS
         return self._hedge_time()
@@ -227,10 +231,10 @@ class Call(Generic[T]):
                 self._was_sent = self._is_uncertain = True
 
         self._hedges += 1
-        self._start(endpoint, now, is_hedge=True, is_forced=is_forced)
+        self._start(endpoint, is_hedge=True, is_forced=is_forced)
         return True
 
-    def _start(self, endpoint: Endpoint, now: float, *, is_hedge: bool = False, is_forced: bool = False) -> None:
+    def _start(self, endpoint: Endpoint, *, is_hedge: bool = False, is_forced: bool = False) -> None:
         request = self._request
         # A nested call must not queue, because the call that it has interrupted may have the only connection.
         may_queue = request.may_queue and not self._transport.driver.is_nested()
@@ -241,7 +245,7 @@ class Call(Generic[T]):
         self._in_flight.append(attempt)
         self._schedule.record_attempt(endpoint)
         self._is_retry_due = False
-        attempt.advance(now)
+        attempt.advance(monotonic())  # A lookup in this thread may have taken long.
 
     def _cancel(self, attempt: Attempt) -> None:
         dial = attempt.take_dial()
@@ -359,7 +363,11 @@ class Call(Generic[T]):
 
         # Another attempt of a write may still return a success or a stored response.
         self._refusal = refusal
-        self._may_send = False
+        self._may_send = self._is_resolving = False
+        for unsent in [attempt for attempt in self._in_flight if not attempt.was_sent]:
+            self._in_flight.remove(unsent)
+            self._cancel(unsent)
+
         grace = self._hedge_delay if self._request.kind is Kind.WRITE else 0
         self._deadline = min(self._deadline, monotonic() + grace)
 

@@ -66,6 +66,10 @@ class Driver(ABC):
         """Returns whether the current call has interrupted another, which cannot continue until this one ends."""
         return False
 
+    def forget_other_threads(self) -> None:
+        """Prepares the driver for a forked process, in which a new thread may get the id of one in the parent."""
+        return
+
     def check_caller(self) -> None:
         """Raises an error if the caller must not use this client."""
         return
@@ -175,6 +179,10 @@ class ThreadDriver(Driver):
 
     def is_nested(self) -> bool:
         return self._depths.get(threading.get_ident(), 0) > 1
+
+    def forget_other_threads(self) -> None:
+        thread = threading.get_ident()
+        self._depths = {thread: self._depths.get(thread, 0)}
 
     def waiter(self) -> Waiter:
         return _ThreadWaiter()

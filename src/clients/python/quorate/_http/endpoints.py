@@ -107,6 +107,10 @@ class Origin:
                 removed.pool.close()
         return endpoints
 
+    def close_idle(self) -> None:
+        for endpoint in list(self._by_address.values()):
+            endpoint.pool.close_idle()
+
     def close(self) -> None:
         for endpoint in list(self._by_address.values()):
             endpoint.pool.close()

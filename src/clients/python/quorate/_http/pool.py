@@ -3,6 +3,7 @@
 The pool has no mutex (see `drivers`). Each change is therefore followed by a check for a concurrent one.
 """
 
+import contextlib
 from collections import OrderedDict
 from time import monotonic
 
@@ -78,9 +79,13 @@ class Pool:
     def close(self) -> None:
         """Closes the idle connections now, and the others when they are released."""
         self.is_closed = True
-        while connection := self._take_idle():
-            connection.close()
+        self.close_idle()
         self.wake_queue()
+
+    def close_idle(self) -> None:
+        with contextlib.suppress(IndexError):
+            while True:
+                self._idle.pop().close()
 
     def _take(self) -> Connection | None:
         connection = self._take_idle()
@@ -96,7 +101,7 @@ class Pool:
                 connection = self._idle.pop()
             except IndexError:
                 return None
-            if not self.is_closed and monotonic() < connection.idle_since + _IDLE_SECONDS_MAX and connection.is_alive():
+            if monotonic() < connection.idle_since + _IDLE_SECONDS_MAX and connection.is_alive():
                 return connection
             connection.close()
 
@@ -108,7 +113,7 @@ class Pool:
         connection.idle_since = monotonic()
         self._idle.append(connection)
         if self.is_closed:
-            self.close()
+            self.close_idle()
 
     def _serve_queue(self) -> None:
         while self._queue and (connection := self._take()):

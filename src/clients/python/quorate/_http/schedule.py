@@ -37,7 +37,7 @@ class Schedule:
         allowed_at = math.inf
         for origin in self.origins:
             for endpoint in origin.endpoints():
-                if not endpoint.is_usable:
+                if not endpoint.is_usable or endpoint.pool.is_closed:
                     continue
                 if not self._attempts and not endpoint.is_avoided(now):  # No other endpoint can rank higher.
                     return endpoint

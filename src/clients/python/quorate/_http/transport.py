@@ -78,8 +78,15 @@ class Transport:
         if self._process_id != os.getpid():
             inherited = self._origins()
             self._reset()
+            self.driver.forget_other_threads()
             for origin in inherited:
-                origin.close()
+                origin.close_idle()
+
+    def __del__(self) -> None:
+        # The client stays usable, because the `__del__` method of another object may still need it.
+        if hasattr(self, "_process_id"):
+            for origin in self._origins():
+                origin.close_idle()
 
     def _origins(self) -> list[Origin]:
         return self._given + (self._discovery.origins() if self._discovery else [])

@@ -44,6 +44,9 @@ class Feed:
         self._waiter: Waiter = transport.driver.waiter()  # Cancelling it closes the feed.
         self._is_reading = False
         self._is_ended = False
+        # These two outlast a cancelled `next`, so that an application which polls with a short timeout still fails over.
+        self._silent_seconds = 0.0
+        self._resume_at = 0.0
         self._process_id = os.getpid()
 
     async def open(self) -> None:
@@ -104,15 +107,22 @@ class Feed:
     async def _receive(self, stream: EventStream) -> bool:
         """Waits for more bytes. Returns False if the stream has ended, has broken or is silent."""
         connection = stream.connection
-        until = monotonic() + _SILENCE_SECONDS_MAX
+        started_at = monotonic()
+        until = started_at + _SILENCE_SECONDS_MAX - self._silent_seconds
         try:
-            while not connection.response.is_complete and not self._waiter.is_cancelled and monotonic() < until:
+            while not connection.response.is_complete and not self._waiter.is_cancelled:
                 await self._waiter.wait([connection.interest()], until)
                 if connection.receive():
                     stream.parse()
+                    self._silent_seconds = 0
                     return True
+                if monotonic() >= until:
+                    break
         except OSError:
             pass
+        except BaseException:
+            self._silent_seconds += monotonic() - started_at
+            raise
         return False
 
     def _read(self, received: ServerEvent) -> Event | None:
@@ -147,24 +157,25 @@ class Feed:
             self._source = None
             stream.connection.close()
             endpoint.avoid(monotonic())
+            self._silent_seconds = 0
+            self._resume_at = monotonic() + _RESUME_PAUSE_SECONDS * random.uniform(0.5, 1)
 
     async def _resume(self) -> None:
-        pause = _RESUME_PAUSE_SECONDS * random.uniform(0.5, 1)
-        while True:
-            await self._transport.sleep(pause, self._waiter)
-            if self._waiter.is_cancelled:
-                return
+        """Tries once to open the watch again."""
+        await self._transport.sleep(self._resume_at - monotonic(), self._waiter)
+        if self._waiter.is_cancelled:
+            return
 
-            try:
-                return await self.open()
-            except Closed:
-                return
-            except CertificateRejected:
-                raise
-            except TokenFailure:
-                pause = _TOKEN_PAUSE_SECONDS
-            except CacheUnavailable as error:
-                pause = max(_RESUME_PAUSE_SECONDS, getattr(error, "retry_after", None) or 0)
+        try:
+            await self.open()
+        except Closed:
+            pass
+        except CertificateRejected:
+            raise
+        except TokenFailure:
+            self._resume_at = monotonic() + _TOKEN_PAUSE_SECONDS
+        except CacheUnavailable as error:
+            self._resume_at = monotonic() + max(_RESUME_PAUSE_SECONDS, getattr(error, "retry_after", None) or 0)
 
     def end(self) -> None:
         """Closes the feed for the application, whose iteration then ends without an error."""
