@@ -112,7 +112,12 @@ impl HttpPeers {
             let is_reused = idle.is_some();
             let mut in_use = match idle {
                 Some(idle) => InUse { connection: Some(idle), access: access.clone(), is_reusable: true },
-                None => self.dial(&uri, access.clone()).await?,
+                None => {
+                    access.dialling.set(true);
+                    let dialled = self.dial(&uri, access.clone()).await?;
+                    access.dialling.set(false);
+                    dialled
+                }
             };
 
             // The node may have closed an idle connection. Another one is tried only if no byte was sent.
@@ -143,7 +148,7 @@ impl HttpPeers {
         pools.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.has_idle());
 
         let pool = pools.entry(origin).or_insert_with(|| Pool::new(None, usize::MAX));
-        PoolAccess { pool: pool.clone(), permit: None }
+        PoolAccess::new(pool, None)
     }
 
     /// Opens a connection. A task of its own does that, so that the connection still joins the pool if the
@@ -314,12 +319,13 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::future::join_all;
+    use hyper::Method;
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::{Client, ClientOptions};
+    use crate::{ApiRequest, Client, ClientError, ClientOptions};
 
     /// Starts a server whose values are the `Host` of the request. Returns its port, and the number of
     /// connections that it has accepted.
@@ -363,12 +369,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn write_whose_handshake_does_not_finish_is_not_applied() {
+        // The system accepts connections for this listener, but nothing responds to them.
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tls = Arc::new(trusting(RootCertStore::empty()).with_no_client_auth());
+        let endpoints = vec![format!("https://{}", listener.local_addr().unwrap())];
+        let client = Client::from_parts(endpoints, Arc::new(HttpPeers::new(Some(tls))));
+
+        let write = ApiRequest::new(Method::PUT, "/v1/x").timeout(Duration::from_millis(50));
+        for request in [write.clone().hedged(), write] {
+            let error = client.call(&request).await.unwrap_err();
+            assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+        }
+    }
+
+    #[tokio::test]
     async fn uncounted_connection_is_kept_only_within_the_limit() {
         let (port, accepted) = serve().await;
         let (peers, pool) = (HttpPeers::new(None), Pool::new(None, 1));
         let send_twice = async || {
             for _ in 0..2 {
-                let access = PoolAccess { pool: pool.clone(), permit: None };
+                let access = PoolAccess::new(&pool, None);
                 let request = Request::get(format!("http://127.0.0.1:{port}/")).extension(access);
                 peers.send(request.body(Bytes::new()).unwrap()).await.unwrap().collect().await.unwrap();
             }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,22 @@ pub(crate) struct PoolAccess {
     pub(crate) pool: Arc<Pool>,
     /// `None` if the request does not count towards the limit.
     pub(crate) permit: Option<Permit>,
+    pub(crate) dialling: Dialling,
+}
+
+/// Whether a request is waiting for its dial, so that none of it has been sent. Only the HTTP transport sets
+/// this, so with any other, every request in flight may have been sent.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dialling(Arc<AtomicBool>);
+
+impl Dialling {
+    pub(crate) fn set(&self, is_dialling: bool) {
+        self.0.store(is_dialling, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 impl Pool {
@@ -86,6 +103,10 @@ impl Pool {
 }
 
 impl PoolAccess {
+    pub(crate) fn new(pool: &Arc<Pool>, permit: Option<Permit>) -> Self {
+        Self { pool: pool.clone(), permit, dialling: Dialling::default() }
+    }
+
     /// Adds a connection to the idle ones, or closes it if that would exceed the limit.
     pub(crate) fn give_back(&self, connection: Connection) {
         let Pool { permits, idle, .. } = &*self.pool;

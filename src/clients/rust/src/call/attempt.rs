@@ -7,11 +7,13 @@ use hyper::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use crate::pool::Dialling;
 use crate::routing::Unanswered;
 use crate::{PeerClient, PeerError, ResponseBody};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 pub(super) const TIMED_OUT: &str = "timed out waiting for a response";
+pub(super) const NOT_CONNECTED: &str = "timed out waiting for a connection";
 
 /// What a call needs of a successful response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +45,7 @@ pub(super) async fn exchange(
     limit: Option<Instant>,
     last_activity: &Mutex<Instant>,
     mut unanswered: Unanswered,
+    dialling: &Dialling,
 ) -> Result<Received, PeerError> {
     let mut on_bytes = move || {
         let now = Instant::now();
@@ -63,7 +66,11 @@ pub(super) async fn exchange(
     };
 
     let Some(limit) = limit else { return receive.await };
-    timeout_at(limit, receive).await.unwrap_or_else(|_| Err(PeerError::NoResponse(TIMED_OUT.to_owned())))
+    match timeout_at(limit, receive).await {
+        Ok(result) => result,
+        Err(_) if dialling.get() => Err(PeerError::Unreachable(NOT_CONNECTED.to_owned())),
+        Err(_) => Err(PeerError::NoResponse(TIMED_OUT.to_owned())),
+    }
 }
 
 async fn read_body(mut body: ResponseBody, mut on_bytes: impl FnMut()) -> Result<Bytes, PeerError> {

@@ -22,11 +22,11 @@ use quorate_runtime::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use super::attempt::{Expect, Received, TIMED_OUT, exchange};
+use super::attempt::{Expect, NOT_CONNECTED, Received, TIMED_OUT, exchange};
 use super::cluster_clock::{LocalTime, Reading};
 use super::waits::Waits;
 use super::{AttemptKind, Backoff};
-use crate::pool::{Permit, PoolAccess};
+use crate::pool::{Dialling, Permit, PoolAccess};
 use crate::request::Delivery;
 use crate::routing::{Candidate, Choices, Endpoint, Unresolved};
 use crate::{
@@ -102,6 +102,7 @@ struct Attempt<'a> {
     is_discovered: bool,
     kind: Kind,
     sent: LocalTime,
+    dialling: Dialling,
     response: BoxFuture<'a, Result<Received, PeerError>>,
 }
 
@@ -278,7 +279,12 @@ impl<'a> Call<'a> {
 
     /// Returns whether an attempt may have been applied, or may still be, without a response that says so.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
-        self.request.is_write && (self.has_unknown_attempt || !self.in_flight.is_empty())
+        self.request.is_write && (self.has_unknown_attempt || self.latest_sent().is_some())
+    }
+
+    /// Returns the latest attempt in flight that may have reached its node.
+    fn latest_sent(&self) -> Option<&Attempt<'a>> {
+        self.in_flight.iter().rfind(|attempt| !attempt.dialling.get())
     }
 
     /// Sends the attempts that are due. Returns the time of the next attempt, unless that is after the
@@ -295,7 +301,7 @@ impl<'a> Call<'a> {
             if let Some(endpoint) = &waits.endpoint
                 && now >= deadline
             {
-                self.record_unsent(&endpoint.url, "timed out waiting for a connection");
+                self.record_unsent(&endpoint.url, NOT_CONNECTED);
                 return Ok(None);
             }
 
@@ -477,14 +483,16 @@ impl<'a> Call<'a> {
         let (node_timeout, limit) = self.time_limits(sent, endpoints_left);
         let mut request = self.request.to_http(&endpoint.url, node_timeout)?;
         self.add_headers(request.headers_mut(), candidate);
-        request.extensions_mut().insert(PoolAccess { pool: endpoint.pool.clone(), permit: permit.clone() });
+        let access = PoolAccess::new(&endpoint.pool, permit);
+        let dialling = access.dialling.clone();
+        request.extensions_mut().insert(access.clone());
 
         if self.in_flight.len() == IN_FLIGHT_MAX {
             // At the limit, cancel the oldest hedge, or else the second attempt. The cancelled one may still
             // be applied.
             let oldest_hedge = self.in_flight.iter().position(|attempt| attempt.kind != Kind::Regular);
-            self.in_flight.remove(oldest_hedge.unwrap_or(1));
-            self.has_unknown_attempt = true;
+            let cancelled = self.in_flight.remove(oldest_hedge.unwrap_or(1));
+            self.has_unknown_attempt |= !cancelled.dialling.get();
         }
 
         let reporter =
@@ -509,8 +517,11 @@ impl<'a> Call<'a> {
             endpoint.start_request(self.client.hedge_delay + self.request.expected_silence(), sent);
         let (peers, expect, last_activity) = (&*self.client.peers, self.expect, self.last_activity.clone());
         let response = Box::pin(async move {
-            let result = exchange(peers, request, expect, limit, &last_activity, unanswered).await;
-            drop(permit);
+            let result =
+                exchange(peers, request, expect, limit, &last_activity, unanswered, &access.dialling).await;
+
+            // The attempt keeps its permit until here, even if the transport drops the request earlier.
+            drop(access);
             if let Some(reporter) = reporter {
                 reporter.finish(&result);
             }
@@ -521,6 +532,7 @@ impl<'a> Call<'a> {
             is_discovered: candidate.cluster_id.is_some(),
             kind,
             sent: self.client.shared.clock.local_time(),
+            dialling,
             response,
         });
         Ok(())
@@ -705,9 +717,11 @@ impl<'a> Call<'a> {
     /// Returns the error with which the call ends.
     fn failure(&mut self) -> ClientError {
         let is_write = self.request.is_write;
-        if let Some(silent) = self.in_flight.last() {
+        if let Some(silent) = self.latest_sent() {
             let endpoint = silent.endpoint.url.to_string();
             self.record(ClientError::NoResponse { endpoint, detail: TIMED_OUT.to_owned(), is_write });
+        } else if let Some(dialling) = self.in_flight.last() {
+            self.record_unsent(&dialling.endpoint.url.clone(), NOT_CONNECTED);
         }
 
         let error = self.error.take().unwrap_or_else(|| match &self.request.delivery {

@@ -80,7 +80,7 @@ impl Endpoint {
         let exchange = async {
             let mut request =
                 ApiRequest::new(Method::GET, "/readyz").to_http(&self.url, Duration::ZERO).ok()?;
-            request.extensions_mut().insert(PoolAccess { pool: self.pool.clone(), permit: None });
+            request.extensions_mut().insert(PoolAccess::new(&self.pool, None));
             let (head, mut body) = peers.send(request).await.ok()?.into_parts();
 
             // The connection returns to the pool only after the body has been read.
