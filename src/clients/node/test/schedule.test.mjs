@@ -111,6 +111,21 @@ test("calls start one probe a second at an avoided endpoint, and only a 200 rest
   assert.equal(simulation.schedule().at(-1), `20001 ${A}`);
 });
 
+test("a short call can open an idle watch, which then marks no endpoint", async (t) => {
+  const simulation = new Simulation(t);
+  simulation.faults[A] = "paused";
+  const client = simulation.client([A, B], { timeoutMs: 240 });
+  const watch = simulation.track(client.watch());
+  await simulation.runUntil(0);
+  const [{ socket }] = simulation.requests;
+  socket.push("HTTP/1.1 200 OK\r\n\r\n");
+
+  await simulation.runUntil(501);
+  socket.push('event: progress\nid: c1\ndata: {"age_ms":0}\n\n');
+  await simulation.callAt([1500], () => client.get("k"));
+  assert.deepEqual([watch.at, watch.error, simulation.schedule()], [501, undefined, [`0 ${A}`, `1500 ${A}`]]);
+});
+
 test("each address of a name is an endpoint, and a hedge prefers another name", async (t) => {
   const simulation = new Simulation(t);
   simulation.names = { headless: { addresses: [A, B] }, other: { addresses: [C] } };

@@ -12,7 +12,7 @@ const BODY = JSON.stringify({ key: "k", value: 1, version: 1, invalidated: true,
 
 export class Simulation {
   now = 0;
-  /** Each request as `{ at, address, path, head, respond }`. */
+  /** Each request as `{ at, address, path, head, socket, respond }`. */
   requests = [];
   sockets = [];
   /** Each lookup as `{ at, name }`. */
@@ -93,7 +93,7 @@ export class Simulation {
     };
     const write = (chunk, _, done) => {
       const [head, path] = /^[A-Z]+ (\S+) HTTP.*/s.exec(chunk) ?? [];
-      if (head) this.requests.push({ at: this.now, address, path, head, respond });
+      if (head) this.requests.push({ at: this.now, address, path, head, socket, respond });
       if (head && !this.faults[address]) setImmediate(respond);
       done();
     };

@@ -30,6 +30,8 @@ export class Attempt implements Borrower {
    * be busy with the request.
    */
   silentSince = Infinity;
+  /** Whether the node has accepted a watch, whose first event is still to come. */
+  isStreaming = false;
   /** Why the call has sent this attempt. */
   kind: AttemptReport["kind"] = "first";
   readonly isExempt: boolean;
@@ -153,6 +155,7 @@ export class Attempt implements Borrower {
    * sends every `progressMs`. For the endpoint, only the headers count as a response.
    */
   async #openStream(message: IncomingMessage, progressMs: number): Promise<void> {
+    this.isStreaming = true;
     this.#endFlight();
     this.#onBytes();
     const onBytes = () => (this.silentSince = performance.now() + progressMs);

@@ -172,12 +172,12 @@ export class Call {
   #advance(): void {
     if (this.hasEnded) return;
     this.#stopWaiting();
-    const { signal, deadline, unhedged } = this.plan;
+    const { signal, unhedged } = this.plan;
     const now = performance.now();
 
     if (signal?.aborted) return this.#abort(aborted(signal));
     if (this.shared.connections.closed.aborted) return this.#abort(new AbortError("the client is closed"));
-    if (now >= deadline) return this.#fail();
+    if (now >= this.#deadline()) return this.#fail();
 
     if (this.#stopAt !== undefined) {
       for (const attempt of this.#inFlight) if (attempt.isQueued) this.#abandon(attempt);
@@ -453,11 +453,18 @@ export class Call {
     Promise.resolve(attempt.report(result)).then(onAttempt).catch(ignore);
   }
 
+  /** A watch that a node has accepted gets time for its first event, or a short call could never open an idle one. */
+  #deadline(): number {
+    const { deadline, request: { progressMs } } = this.plan;
+    const isOpening = progressMs !== undefined && this.#inFlight.some(({ isStreaming }) => isStreaming);
+    return isOpening ? deadline + progressMs : deadline;
+  }
+
   #wakeAt(time: number, now: number): void {
     // Leaving the queue, or the first bytes of a response, can move an attempt's `silentSince` from the future to the
     // present. While attempts are in flight, the state is therefore checked once in each hedge delay.
     const latest = this.#inFlight.length > 0 ? now + this.#hedgeDelayMs : Infinity;
-    this.#timer = new SilenceTimer(Math.min(time, latest, this.plan.deadline), this.#wake);
+    this.#timer = new SilenceTimer(Math.min(time, latest, this.#deadline()), this.#wake);
     if (this.plan.request.isBackground) this.#timer.unref();
   }
 
