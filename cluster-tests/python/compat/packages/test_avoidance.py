@@ -32,15 +32,21 @@ async def test_calls_of_250_ms_succeed_while_the_first_endpoint_is_paused(s):
     for settings, options in [(short, {}), ({"timeout_ms": None}, short)]:
         paused, working = await paused_and_working_endpoints(s)
         a = await s.client(paused, working, hedge_delay_ms=None, **settings)
-        failures = 0
+        failures = delayed = 0
         for index in range(calls):
             call = a.send("kv_get", key=s.key, **options) if index % 2 else a.incr(s.key, **options)
             failures += not await call.succeeds()
 
+            # Only first attempts count, because the client also hedges to the paused endpoint if the other is slow.
+            attempts = sorted(paused.attempts + working.attempts, key=lambda attempt: attempt.at)
+            delayed += bool(attempts) and attempts[0].endpoint is paused
+            paused.attempts.clear()
+            working.attempts.clear()
+
         # A busy machine can stall for 250 ms. The next test has longer times, and allows no failure.
         assert failures <= calls / 10, f"with {settings}, {failures} of {calls} calls failed"
         # At most four calls start within the hedge delay. A stall makes the client avoid the working endpoint too.
-        assert len(paused.attempts) <= calls / 5, f"the paused endpoint got {len(paused.attempts)} attempts"
+        assert delayed <= calls / 5, f"with {settings}, {delayed} of {calls} calls began at the paused endpoint"
 
 
 @for_each_http_client
