@@ -253,7 +253,7 @@ impl Body for PooledBody {
     }
 }
 
-/// Connects to `address`, or else to the host of the URI. The certificate is always checked against that host.
+/// Connects to `address`, or else to the host of the URI. The certificate must be for that host.
 async fn connect(uri: Uri, address: Option<IpAddr>, tls: Arc<ClientConfig>) -> Result<Connection, BoxError> {
     let target = match address {
         Some(address) => {

@@ -13,7 +13,6 @@ mod fake_nodes;
 mod hedge_budget;
 mod hook;
 mod probe;
-mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;
