@@ -113,6 +113,15 @@ func (d *driver) executeCopies(r request) (any, error) {
 
 func duration(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
+// openPoller makes the runtime open the three descriptors of its network poller now. It would otherwise do that at the
+// first dial, and the tests that count descriptors would take them for a leak.
+func openPoller() {
+	if reader, writer, err := os.Pipe(); err == nil {
+		reader.Close()
+		writer.Close()
+	}
+}
+
 func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: driver CONFIG")
@@ -121,6 +130,8 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
+	openPoller()
 
 	var outputMutex sync.Mutex
 	output := json.NewEncoder(os.Stdout)

@@ -203,7 +203,7 @@ func errorName(op string, err error) string {
 	}
 
 	switch op {
-	case "get", "invalidate", "delete", "lock", "unlock", "lock_set":
+	case "get", "get_many", "invalidate", "delete", "lock", "unlock", "lock_set":
 	default:
 		return string(failure.Kind)
 	}
