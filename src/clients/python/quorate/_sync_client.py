@@ -77,7 +77,8 @@ class Client(BaseCache):
     A call is retried until its timeout, and a write is executed at most once. A failed call raises Refused or
     CacheUnavailable, and the `outcome` of a write's error shows whether it may have been applied. The outcome of an
     interrupted write is unknown. A write with `lock` is fenced: it raises StaleFence if that lock has been lost.
-    The `timeout` of a call replaces that of the client, and applies to each request of a scan or of many keys.
+    The `timeout` of a call replaces that of the client, and applies to each request of a scan, of many keys, of a load
+    or of a lock, except renewals and releases.
 
     A call runs in the calling thread or greenlet. The client can be used after `fork`, with new connections, and in a
     signal handler, a `__del__` method or an exit handler.

@@ -112,7 +112,9 @@ class HttpBackend(Backend):
 
     async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:
         lock = api.Fence(name, fence)
-        return await self._call(lambda transport: leases.set_fenced(transport, lock, key, data, ttl_ms))
+        return await self._call(
+            lambda transport: leases.set_fenced(transport, lock, key, data, ttl_ms, self._call_timeout)
+        )
 
     async def _call(self, work: Work[T]) -> T | Exception:
         reply: T | Exception

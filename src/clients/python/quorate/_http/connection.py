@@ -105,14 +105,21 @@ class Connection:
             self._tls = tls.wrap_bio(incoming, outgoing, server_hostname=name.rstrip(".")), incoming, outgoing
 
         host, _, scope = address.partition("%")
-        self._socket = RawSocket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
-        self._socket.setblocking(False)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        with contextlib.suppress(BlockingIOError):
-            if scope:
-                self._socket.connect((host, port, 0, int(scope) if scope.isdecimal() else socket.if_nametoindex(scope)))
-            else:
-                self._socket.connect((host, port))
+        target: tuple[object, ...] = (host, port)
+        if scope:
+            target += (0, int(scope) if scope.isdecimal() else socket.if_nametoindex(scope))
+
+        # The socket is stored last, so that an interrupted call leaves no dial behind that has never started.
+        sock = RawSocket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+        try:
+            sock.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(BlockingIOError):
+                sock.connect(target)
+        except BaseException:
+            sock.close()
+            raise
+        self._socket = sock
 
     def continue_dial(self) -> bool:
         """Returns whether the connection is established."""

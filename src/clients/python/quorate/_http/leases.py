@@ -174,8 +174,10 @@ async def release_lock(transport: Transport, name: str, owner: str) -> bool:
     return bool((await transport.send_idempotent(request)).value)
 
 
-async def set_fenced(transport: Transport, fence: api.Fence, key: Key, data: bytes, ttl_ms: int | None) -> bool:
-    request = api.key_request(transport, "PUT", key, lambda response: response.json()["version"])
+async def set_fenced(
+    transport: Transport, fence: api.Fence, key: Key, data: bytes, ttl_ms: int | None, timeout: Duration | None
+) -> bool:
+    request = api.key_request(transport, "PUT", key, lambda response: response.json()["version"], timeout)
     request.headers |= fence.headers()
     expiry: dict[str, Any] = {"keep_ttl": True} if ttl_ms is None else {"ttl_ms": ttl_ms}
     request.body = encoding.to_json(json.loads(data) | expiry)
