@@ -720,6 +720,8 @@ async def test_watch_leaves_a_node_that_ends_or_lags_and_reports_a_reset(s):
         await s.endpoint(stream(then=lag)),
         await s.endpoint(stream(("reset", "c4", {}))),
     ]
+    # A probe would otherwise restore the first endpoint, which would then send its events again.
+    endpoints[0].background_script = endpoints[1].background_script = in_order(Response(503))
     a = await s.client(*endpoints)
     watch = a.send("watch", prefix=s.key)
     await watch
