@@ -82,7 +82,7 @@ class Settings:
 
 
 def check_dict_keys(value: object) -> None:
-    """Refuses a key that `json` would silently turn into a string. Encode the value first, which rules out a cycle."""
+    """Refuses a key that `json` would silently convert to a string. Encode the value first, which rules out a cycle."""
     pending = [value]
     while pending:
         item = pending.pop()

@@ -23,7 +23,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 def start_thread(target: Callable[[], object]) -> bool:
     """Starts a daemon thread, and returns False if none can start."""
-    # While the interpreter shuts down, a new thread never runs, and `start` would wait for it for ever.
+    # While the interpreter shuts down, a new thread never runs, and `start` would wait for it forever.
     if sys.is_finalizing():
         return False
 

@@ -182,7 +182,7 @@ class Call(Generic[T]):
             self._transport.maintain(self._schedule.origins, now)
         choice = self._schedule.choose(now, in_flight)
         if not isinstance(choice, Endpoint):
-            # A lookup in another thread may have ended before the call asked to be woken by it.
+            # A lookup in another thread may have ended before the call began to wait for it.
             lookup_at = self._await_lookups(now)
             choice = self._schedule.choose(now, in_flight)
             if not isinstance(choice, Endpoint):
