@@ -206,7 +206,7 @@ impl Drop for InUse {
         if self.is_reusable
             && let Some(connection) = self.connection.take()
         {
-            self.access.give_back(connection);
+            self.access.release(connection);
         }
     }
 }

@@ -108,7 +108,7 @@ impl PoolAccess {
     }
 
     /// Adds a connection to the idle ones, or closes it if that would exceed the limit.
-    pub(crate) fn give_back(&self, connection: Connection) {
+    pub(crate) fn release(&self, connection: Connection) {
         let Pool { permits, idle, .. } = &*self.pool;
         let mut idle = idle.lock();
         let is_within_limit = self.permit.is_some() || idle.len() < permits.available_permits();

@@ -50,7 +50,7 @@ pub(super) async fn exchange(
     let mut on_bytes = move || {
         let now = Instant::now();
         *last_activity.lock() = now;
-        unanswered.hear(now);
+        unanswered.record_response(now);
     };
 
     let receive = async {

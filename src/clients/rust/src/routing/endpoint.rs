@@ -99,7 +99,7 @@ impl Endpoint {
 
         if head.status == StatusCode::OK {
             let mut health = self.health.lock();
-            health.hear(Instant::now());
+            health.record_response(Instant::now());
             health.restore();
         }
     }
@@ -122,12 +122,12 @@ impl fmt::Debug for Endpoint {
 
 impl Unanswered {
     /// Records that bytes of the response have arrived.
-    pub(crate) fn hear(&mut self, now: Instant) {
+    pub(crate) fn record_response(&mut self, now: Instant) {
         let mut health = self.endpoint.health.lock();
         if let Some(silence_max) = self.silence_max.take() {
             health.end_request(silence_max);
         }
-        health.hear(now);
+        health.record_response(now);
     }
 }
 

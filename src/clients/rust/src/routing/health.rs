@@ -63,7 +63,7 @@ impl Health {
     }
 
     /// Records bytes of a response. The silence starts again for the requests that are still unanswered.
-    pub(super) fn hear(&mut self, now: Instant) {
+    pub(super) fn record_response(&mut self, now: Instant) {
         self.note_silence(now);
         self.due = self.in_flight.first_key_value().map(|(silence_max, _)| now + *silence_max);
     }
