@@ -25,12 +25,8 @@ from support import HOST
 from support.resp import Connection
 
 HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
-# The clients that lack each feature: `get_or_load` for many keys, and a serializer of the application's choice.
-LACKING = {
-    "batches": ["go"],
-    "serializers": ["python-http", "python-http-asyncio", "node-http", "go"],
-    "client certificates": [],
-}
+# The clients whose drivers lack each feature: a serializer of the application's choice.
+LACKING = {"serializers": ["python-http", "python-http-asyncio", "node-http", "go"]}
 
 # The timeout of a step, which is a single wait in a scenario, such as for a driver's reply.
 STEP_SECONDS_MAX = 45

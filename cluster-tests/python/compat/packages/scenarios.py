@@ -130,8 +130,7 @@ async def string_that_was_written_over_http_is_returned_and_never_replaced(s):
     s.loads_return("a replacement")
     await s.api("PUT", path_of(s.key), {"value": "Ann"})
     equal(await a.get(s.key), "Ann")
-    if s.target.has("batches"):
-        equal(await a.get_many([s.key]), {s.key: "Ann"})
+    equal(await a.get_many([s.key]), {s.key: "Ann"})
     equal(await s.command("GET", s.key), "Ann", "the stored bytes")
     s.expect_loads(0)
 
@@ -491,7 +490,6 @@ async def failed_refresh_returns_the_cached_value(s):
 
 
 @in_all_modes
-@needs("batches")
 async def batch_loads_its_missing_keys_in_one_call(s):
     a = await s.driver()
     cached, absent, *missing = keys = [s.name(index) for index in range(20)]
@@ -506,7 +504,6 @@ async def batch_loads_its_missing_keys_in_one_call(s):
 
 
 @scenario
-@needs("batches")
 async def large_batch_is_loaded_in_parts(s):
     a = await s.driver(lease_ms=LONG_MS)
     keys = [s.name(index) for index in range(501)]
@@ -517,7 +514,6 @@ async def large_batch_is_loaded_in_parts(s):
 
 
 @scenario
-@needs("batches")
 async def batch_stores_its_keys_before_it_waits_for_others(s):
     a, b = await s.driver(), await s.driver()
     own, shared = s.name("own"), s.name("shared")
@@ -533,7 +529,6 @@ async def batch_stores_its_keys_before_it_waits_for_others(s):
 
 
 @in_all_modes
-@needs("batches")
 async def overlapping_batches_load_each_key_once(s):
     drivers = [await s.driver(), await s.driver()]
     keys = [s.name(index) for index in range(30)]
@@ -545,7 +540,6 @@ async def overlapping_batches_load_each_key_once(s):
 
 
 @scenario
-@needs("batches")
 async def failed_batch_releases_all_its_leases(s):
     a = await s.driver()
     keys = [s.name(index) for index in range(5)]
@@ -557,7 +551,6 @@ async def failed_batch_releases_all_its_leases(s):
 
 
 @scenario
-@needs("batches")
 async def batch_that_is_loaded_by_id_raises_and_caches_no_absence(s):
     a = await s.driver()
     s.loader = lambda load: load.returns_many({"42": "row"})
@@ -566,7 +559,6 @@ async def batch_that_is_loaded_by_id_raises_and_caches_no_absence(s):
 
 
 @scenario
-@needs("batches")
 async def failed_batch_stops_waiting_for_its_other_keys(s):
     a = await s.driver()
     failing, abandoned, busy = (s.name(index) for index in range(3))
@@ -584,7 +576,6 @@ async def failed_batch_stops_waiting_for_its_other_keys(s):
 
 
 @scenario
-@needs("batches")
 async def slow_batch_renews_all_its_leases(s):
     a, b = await s.driver(lease_ms=SHORT_MS), await s.driver()
     keys = [s.name(index) for index in range(3)]
@@ -607,10 +598,9 @@ async def expect_unavailable(s, driver):
     failing = [driver.get(s.key), driver.send("invalidate", tags=[s.tag]), driver.send("delete", keys=[s.key])]
     lock = driver.lock(s.name("lock"), wait_ms=500)
     failing_open = {driver.get(s.name(0), fail_open=True): "value"}
-    if s.target.has("batches"):
-        failing.append(driver.get_many([s.name(1), s.name(2)]))
-        keys = [s.name(3), s.name(4)]
-        failing_open[driver.get_many(keys, fail_open=True)] = dict.fromkeys(keys, "value")
+    failing.append(driver.get_many([s.name(1), s.name(2)]))
+    keys = [s.name(3), s.name(4)]
+    failing_open[driver.get_many(keys, fail_open=True)] = dict.fromkeys(keys, "value")
 
     for call in failing:
         await call.raises("unavailable")
@@ -659,8 +649,7 @@ async def failing_open_stops_waiting_for_the_cache_until_it_returns(s):
     dropped_before = a.proxy.dropped
     for _ in range(10):
         equal(await a.get(s.name("bypassed"), fail_open=True), "value")
-        if s.target.has("batches"):
-            equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
+        equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
     # After three failures, only the client's background check of the cache sends anything. Each call that
     # waited would send its request, or the handshake of a connection.
     messages = a.proxy.dropped - dropped_before

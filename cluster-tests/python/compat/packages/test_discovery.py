@@ -206,9 +206,8 @@ async def test_rejected_certificate_fails_the_call_only_if_no_endpoint_is_left(s
 def tls_settings(s, certificates):
     """Returns each of the settings that must make a client use TLS: a CA, and a client certificate without a CA."""
     settings = [{"ca_file": certificates.ca_file}]
-    if s.target.has("client certificates"):
-        cert_file, key_file = certificates.files_of(2)
-        settings.append({"cert_file": str(cert_file), "key_file": str(key_file)})
+    cert_file, key_file = certificates.files_of(2)
+    settings.append({"cert_file": str(cert_file), "key_file": str(key_file)})
     return settings
 
 
