@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -42,6 +43,9 @@ type attempt struct {
 	lastBytes time.Time
 	conn      *connection
 	canceled  chan struct{}
+
+	// isStreaming is set once the node has accepted a watch.
+	isStreaming atomic.Bool
 
 	// isConnected is set once the attempt has a connection. Until then, no node can have received it.
 	isConnected bool

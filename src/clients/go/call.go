@@ -106,7 +106,7 @@ func (c *call) awaitSettlement(ctx context.Context) *response {
 		}
 
 		var ended *attempt
-		timer := c.client.system.at(earlier(wakeAt, c.deadline), c.wake.send)
+		timer := c.client.system.at(earlier(wakeAt, c.currentDeadline()), c.wake.send)
 		select {
 		case ended = <-c.ended:
 		case <-c.wake:
@@ -123,10 +123,21 @@ func (c *call) awaitSettlement(ctx context.Context) *response {
 	return nil
 }
 
+// currentDeadline gives a watch that a node has accepted time for its first event, or no short call could open an idle
+// one.
+func (c *call) currentDeadline() time.Time {
+	for _, a := range c.inFlight {
+		if a.isStreaming.Load() {
+			return c.deadline.Add(watchProgress)
+		}
+	}
+	return c.deadline
+}
+
 // advance sends the attempt that is due, if any. It returns when to check again, or false if the call is over.
 func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
 	now := c.client.system.now()
-	if !now.Before(c.deadline) {
+	if !now.Before(c.currentDeadline()) {
 		return now, false
 	}
 

@@ -72,6 +72,8 @@ func (a *attempt) exchange(conn *connection) (result *response, isReusable bool,
 
 	// The events of a watch show nothing about the endpoint's other requests, so only the attempt records them.
 	if result.isSuccess() && a.request.streamContext != nil {
+		a.isStreaming.Store(true)
+		a.wake.send()
 		go a.cancelWith(a.request.streamContext)
 		result.stream, err = openEventStream(observedReader{incoming.Body, func() { a.recordBytes() }}, a.cancel)
 		return result, false, err

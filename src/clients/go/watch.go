@@ -59,7 +59,8 @@ type Watcher struct {
 }
 
 // Watch returns an iterator over every later change of the keys with a prefix, which must be UTF-8. If a node fails,
-// the watch resumes at another one without a gap, or reports the gap as EventReset.
+// the watch resumes at another one without a gap, or reports the gap as EventReset. If no key changes, opening it
+// can take 500 ms longer than Options.Timeout.
 //
 // The watch lasts until it is closed, its context ends, or the cluster refuses it for a reason that is not transient.
 func (c *Client) Watch(ctx context.Context, prefix string) (*Watcher, error) {

@@ -59,3 +59,23 @@ func TestWatchStartsAfterASavedCursor(t *testing.T) {
 	_, err = client.WatchAfter(background, "", "c1\n")
 	failsWith(t, err, ErrInvalid)
 }
+
+func TestShortCallOpensAnIdleWatch(t *testing.T) {
+	progress := make(chan string, 1)
+	defer close(progress)
+	node := newNode(t, func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		w.Write([]byte(<-progress))
+	})
+	s := simulate(t, Options{Endpoints: []string{firstIP}, Timeout: 240 * ms}, map[string]*fakeNode{firstIP: node})
+	opened := inBackground(func() error {
+		_, err := s.Watch(background, "")
+		return err
+	})
+
+	// After the headers, the hedge is due 500 ms later, which is beyond the ordinary deadline.
+	s.awaitTimer(580 * ms)
+	s.advanceTo(579 * ms)
+	progress <- "event: progress\nid: c1\ndata: {}\n\n"
+	succeeds(t, <-opened)
+}

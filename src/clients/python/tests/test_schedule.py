@@ -36,6 +36,21 @@ class HedgeTests(SimulatedTestCase):
         self.simulation.run_until(250)
         self.assertEqual(ended, [167, 1])
 
+    def test_short_call_opens_an_idle_watch(self):
+        self.connect(A, timeout=0.25)
+        self.simulation.latency[A] = math.inf
+        ended = self.simulation.start(self.client.watch().__aenter__())
+        self.simulation.run_until(0)
+
+        [socket] = self.simulation.sockets
+        socket.response, socket.ready_at = b"HTTP/1.1 200 OK\r\n\r\n", 0
+        self.simulation.run_until(749)
+        self.assertEqual(ended, [])
+
+        socket.response, socket.ready_at = b'event: progress\nid: c1\ndata: {"age_ms":0}\n\n', 0
+        self.simulation.run_until(749)
+        self.assertNotIsInstance(ended[1], quorate.Error)
+
     def test_concurrent_writes_share_a_probe_unless_it_would_hedge_too_late(self):
         self.connect([A, B])
         self.simulation.latency[A] = math.inf

@@ -42,6 +42,11 @@ class Attempt:
         self._hedge_delay = hedge_delay
         self._may_queue = may_queue
 
+    @property
+    def is_streaming(self) -> bool:
+        """Whether the node has accepted a watch."""
+        return self._stream is not None
+
     def interest(self) -> Interest | None:
         return None if self.started_at is None or self._connection is None else self._connection.interest()
 

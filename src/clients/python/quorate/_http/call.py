@@ -26,6 +26,7 @@ from . import background, refusals
 from .attempt import Attempt
 from .drivers import Waiter
 from .endpoints import Endpoint
+from .event_stream import PROGRESS_SECONDS
 from .messages import MALFORMED, Fault, Kind, NoResponse, Request, Response
 from .schedule import Schedule
 
@@ -96,7 +97,7 @@ class Call(Generic[T]):
             if only is not None and now < self._deadline and not waiter.is_cancelled:
                 self._start(only)
 
-            while now < self._deadline and not waiter.is_cancelled:
+            while now < self._current_deadline() and not waiter.is_cancelled:
                 until = self._send_due_attempt(now) if self._may_send else math.inf
                 if not self._in_flight and until >= self._deadline and not self._is_resolving:
                     # There is never a next attempt if every endpoint is excluded for good, as after a rejected
@@ -107,7 +108,7 @@ class Call(Generic[T]):
                     until = self._in_flight[0].silent_from + silence_max
                     if now >= until:
                         break
-                await self._wait(now, min(until, self._deadline))
+                await self._wait(now, min(until, self._current_deadline()))
 
                 # The responses are read before any timer is checked, so that a busy process sees no false silence.
                 now = monotonic()
@@ -122,6 +123,13 @@ class Call(Generic[T]):
                 self._cancel(attempt)
             transport.budget.end_call()
             transport.close_waiter(waiter)
+
+    def _current_deadline(self) -> float:
+        """A watch that a node has accepted gets time for its first event, or no short call could open an idle one."""
+        if self._request.kind is Kind.STREAM and self._may_send:
+            if any(attempt.is_streaming for attempt in self._in_flight):
+                return self._deadline + PROGRESS_SECONDS
+        return self._deadline
 
     async def _wait(self, now: float, until: float) -> None:
         interests = []
@@ -139,7 +147,7 @@ class Call(Generic[T]):
     def _advance(self, now: float) -> Reply[T] | None:
         for attempt in self._in_flight.copy():
             # After the deadline, sending a write would only make its outcome unknown.
-            is_late = now >= self._deadline and attempt.result is None and not attempt.was_sent
+            is_late = attempt.result is None and not attempt.was_sent and now >= self._current_deadline()
             if is_late or attempt not in self._in_flight:
                 continue
             if attempt.started_at is None and self._move(attempt, now):
