@@ -1,4 +1,4 @@
-//! An axum application that keeps its sessions in an embedded node.
+//! An axum application that keeps unsent drafts in an embedded node.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use axum::routing::get;
 use quorate_embed::{Builder, Error, ErrorKind, Node, Ttl};
 use tokio::net::TcpListener;
 
-const SESSION_TTL: Ttl = Ttl::After(Duration::from_secs(30 * 60));
+const DRAFT_TTL: Ttl = Ttl::After(Duration::from_secs(30 * 60));
 
 fn main() -> anyhow::Result<()> {
     // This has an effect only while the process has one thread, so it comes before the runtime.
@@ -19,7 +19,7 @@ fn main() -> anyhow::Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:3000").await?;
         let interrupted = async { drop(tokio::signal::ctrl_c().await) };
-        serve("sessions-data".as_ref(), listener, interrupted).await
+        serve("drafts-data".as_ref(), listener, interrupted).await
     })
 }
 
@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     let cache = Builder::new(data_dir, 256 << 20).start().await?;
     cache.ready().await?;
 
-    let app = Router::new().route("/sessions/{id}", get(load).put(store)).with_state(cache.clone());
+    let app = Router::new().route("/drafts/{id}", get(load).put(store)).with_state(cache.clone());
     tokio::select! {
         served = axum::serve(listener, app).with_graceful_shutdown(stop) => served?,
         // A fatal error, such as a failed disk, stops only the node. This application then ends too.
@@ -47,7 +47,7 @@ async fn load(State(cache): State<Node>, Path(id): Path<String>) -> Result<Bytes
 }
 
 async fn store(State(cache): State<Node>, Path(id): Path<String>, body: Bytes) -> StatusCode {
-    cache.set(id, body, SESSION_TTL).await.map_or_else(status_of, |_| StatusCode::NO_CONTENT)
+    cache.set(id, body, DRAFT_TTL).await.map_or_else(status_of, |_| StatusCode::NO_CONTENT)
 }
 
 fn status_of(error: Error) -> StatusCode {

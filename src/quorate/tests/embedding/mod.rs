@@ -45,7 +45,7 @@ fn guide_shows_the_examples_that_run() {
 }
 
 #[tokio::test]
-async fn axum_example_keeps_its_sessions_over_a_restart() {
+async fn axum_example_keeps_its_drafts_over_a_restart() {
     let dir = quorate_test_dir::tempdir().unwrap();
 
     for status_before in [404, 200] {
@@ -53,9 +53,9 @@ async fn axum_example_keeps_its_sessions_over_a_restart() {
         let client = Client::new(listener.local_addr().unwrap());
         let (stop, stopped) = oneshot::channel::<()>();
         let requests = async move {
-            assert_eq!(client.get("/sessions/ann").await.status, status_before);
-            assert_eq!(client.put("/sessions/ann", "cart=3").await.status, 204);
-            assert_eq!(client.get("/sessions/ann").await.body, "cart=3");
+            assert_eq!(client.get("/drafts/ann").await.status, status_before);
+            assert_eq!(client.put("/drafts/ann", "Dear Bob").await.status, 204);
+            assert_eq!(client.get("/drafts/ann").await.body, "Dear Bob");
             drop(stop);
         };
 
