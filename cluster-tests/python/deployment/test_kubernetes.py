@@ -31,7 +31,9 @@ def documented(module_testbed, options):
     release = Release(module_testbed, options)
     release.create_secrets()
     install_with_secrets(release)
-    token = release.cli("token", "create", "--name", "app", "--allow", "~* &* +@all -@admin +role db=default")
+    token = release.cli(
+        "token", "create", "--name", "app", "--allow", "~* &* +@all -@admin -flushdb -flushall +role db=default"
+    )
     release.cli("set", "greeting", "hello")
     release.upgrade(bootstrap=False)
     release.start_client()

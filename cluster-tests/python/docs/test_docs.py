@@ -83,6 +83,17 @@ def test_summary_lists_every_page():
     ]
 
 
+def test_recommended_tokens_cannot_flush():
+    # The page on security shows what these rules refuse. A token with `replicate` is for a mirror.
+    sources = [*PAGES, *(ROOT / "src/tools/cli/src").glob("*.rs"), *(ROOT / "src/http/console").glob("*.js")]
+    assert not [
+        f"{name_of(source)}: {line}"
+        for source in sources
+        for line in source.read_text().splitlines()
+        if "+@all -@admin" in line and "-flushdb -flushall" not in line and "`replicate ~*" not in line
+    ]
+
+
 @pytest.mark.parametrize("page", [page for page in PAGES if steps_of(page)], ids=name_of)
 def test_examples(results, page):
     result = results[page].result()

@@ -46,7 +46,7 @@ class SecureCluster(Cluster):
         self.tokens = {
             name: self._make_token(name, *rules)
             for name, rules in (
-                ("app", ["~* +@all -@admin db=default"]),
+                ("app", ["~* +@all -@admin -flushdb -flushall db=default"]),
                 ("prometheus", ["metrics"]),
                 ("ops", ["admin", "~* +@all -@admin"]),
             )

@@ -9,7 +9,7 @@ import * as format from './format.js';
 import { pollWhileShown } from './report.js';
 import { table, textView } from './table.js';
 
-const RULES_HINT = 'Redis ACL rules, such as “~user:* &* +@all -@admin db=default”, and the rights “metrics” or “admin”.';
+const RULES_HINT = 'Redis ACL rules, such as “~user:* &* +@all -@admin -flushdb -flushall db=default”, and the rights “metrics” or “admin”.';
 
 function expiry({ expires_ms: atMs }) {
   if (!atMs) return 'never';

@@ -12,7 +12,7 @@ from support.prerequisites import server_binary
 from support.processes import run
 
 # These are the rules that docs/operations/security.md recommends for an application.
-APPLICATION_RULES = "~* &* +@all -@admin +role db=default"
+APPLICATION_RULES = "~* &* +@all -@admin -flushdb -flushall +role db=default"
 
 
 class Certificates:

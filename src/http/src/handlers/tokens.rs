@@ -14,6 +14,7 @@ use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, JsonBody, TokenPath};
 use crate::problem::ApiResult;
 use crate::response::json;
@@ -27,8 +28,9 @@ use crate::route::{HttpRoute, JSON, Schema};
 struct TokenBody {
     /// The name of the user that is created for the token. No existing user may have this name.
     name: String,
-    /// The token's permissions, as rules of `ACL SETUSER`, such as `~user:* &* +@all -@admin db=default`,
-    /// `admin` or `metrics`. A string may have several rules, separated by spaces.
+    /// The token's permissions, as rules of `ACL SETUSER`, such as
+    /// `~user:* &* +@all -@admin -flushdb -flushall db=default`, `admin` or `metrics`. A string may have
+    /// several rules, separated by spaces.
     allow: Vec<String>,
     /// How long the token is valid from now, in ms. If omitted or `null`, it never expires.
     expires_in_ms: Option<u64>,
@@ -77,7 +79,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
         HttpRoute::post("/v1/tokens", Admin, create)
             .named("createToken", "Create a token")
             .details("The token's secret is returned only in this response.")
-            .example(r#"{"name": "app", "allow": ["~user:* +@all -@admin db=default"]}"#)
+            .example(r#"{"name": "app", "allow": ["~user:* +@all -@admin -flushdb -flushall db=default"]}"#)
             .response(201, "The token was created", &[], &[(JSON, Schema::of::<TokenCreated<'static>>())])
             .link("showToken", r#"{"id": "$response.body#/id"}"#)
             .errors(&[InvalidValue, Conflict, OperationRunning]),
@@ -102,18 +104,36 @@ async fn show(State(app): State<AppState>, admin: AdminRequest, TokenPath(id): T
 async fn create(
     State(app): State<AppState>,
     admin: AdminRequest,
+    audit: RequestAudit,
     JsonBody(body): JsonBody<TokenBody>,
 ) -> ApiResult {
     let TokenBody { name, allow, expires_in_ms, operations_per_second } = body;
+    audit.name("user", &name);
+
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, allow, expires_in, operations_per_second };
     let (token, secret) = admin.with_deadline(app.node.users().create_token(&admin.caller, request)).await?;
+    audit.name("id", id_of(&token));
+
     let created = TokenCreated { view: view(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
 
-async fn delete(State(app): State<AppState>, admin: AdminRequest, TokenPath(id): TokenPath) -> ApiResult {
-    if admin.with_deadline(app.node.users().delete(&admin.caller, |user| id_of(user) == id)).await? == 0 {
+async fn delete(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    audit: RequestAudit,
+    TokenPath(id): TokenPath,
+) -> ApiResult {
+    let is_selected = |user: &User| {
+        let has_id = id_of(user) == id;
+        if has_id {
+            audit.name("user", user.name());
+        }
+        has_id
+    };
+
+    if admin.with_deadline(app.node.users().delete(&admin.caller, is_selected)).await? == 0 {
         return Err(unknown().into());
     }
     json(&TokenDeleted { deleted: true, id })

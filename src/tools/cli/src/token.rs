@@ -24,8 +24,8 @@ pub(crate) enum TokenCommand {
         /// Name of the token's user, which must not exist yet
         #[arg(long)]
         name: String,
-        /// Redis ACL rules, such as `~user:* &* +@all -@admin db=default`, or the rights `admin`, `metrics`
-        /// and `replicate`; repeatable
+        /// Redis ACL rules, such as `~user:* &* +@all -@admin -flushdb -flushall db=default`, or the rights
+        /// `admin`, `metrics` and `replicate`; repeatable
         #[arg(long, value_name = "RULES", required = true, allow_hyphen_values = true)]
         allow: Vec<String>,
         /// Time until the token expires, such as 12h or 30d [default: never]
