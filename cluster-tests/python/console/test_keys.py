@@ -73,6 +73,46 @@ def test_key_lifecycle(console):
     console.nodes[1].request("DELETE", "/v1/kv/default/life%3A1")
 
 
+def test_lock_is_shown_as_a_lock(console):
+    node, fence = console.nodes[1], 2**64 - 1
+    granted = node.api("PUT", "/v1/locks/default/shown:real", {"owner": HOSTILE[0] + '"', "ttl_ms": 110_000})
+    # No new cluster issues so large a token, and the owner does not fit into the list's preview.
+    node.api("PUT", "/v1/kv/default/lock:shown:large", {"value": {"owner": "w" * 256, "fence": fence}})
+    node.api("PUT", "/v1/kv/default/lock:shown:other", {"value": "text"})
+    node.api("PUT", "/v1/kv/default/shown:copy", {"value": {"owner": "w", "fence": 1}})
+    page, user = console.open(view="keys")
+
+    def facts_of(key):
+        user.click(key)
+        user.wait_for_text("Fencing token")
+        assert not page.run("Boolean(document.querySelector('dialog :is(input, textarea, select)'))"), "it is editable"
+        return dict(
+            page.run("[...document.querySelectorAll('dialog dl > div')].map((row) => row.innerText.split('\\n'))")
+        )
+
+    scan(user, "lock:shown:")
+    cells = user.wait_for_row("Keys", "lock:shown:real", lambda cells: cells[1] == "lock", "a lock")
+    assert cells[3] == f"token {granted['fence']}, owner {granted['owner']}"
+    facts = facts_of("lock:shown:real")
+    assert (facts["Owner"], facts["Fencing token"]) == (granted["owner"], str(granted["fence"]))
+    assert 0 < int(facts["Expires in"].removesuffix(" s")) <= 110
+    user.click("Delete…")
+    user.click("Delete the key")
+    user.wait_for_no_text("lock:shown:real")
+
+    assert facts_of("lock:shown:large")["Fencing token"] == str(fence)
+    user.click("Close")
+
+    # A lock needs both its name and its value.
+    for key, value in (("lock:shown:other", "text"), ("shown:copy", '{"owner":"w","fence":1}')):
+        scan(user, key)
+        user.click(key)
+        assert user.read_value("Value") == value
+        user.click("Close")
+    for key in ("lock:shown:large", "lock:shown:other", "shown:copy"):
+        node.api("DELETE", f"/v1/kv/default/{key}")
+
+
 def test_edits_keep_tags(console):
     node, path = console.nodes[1], "/v1/kv/default/tagged"
     _, user = console.open(view="keys")

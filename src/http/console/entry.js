@@ -1,7 +1,8 @@
 // Dialogs to create, view, edit and delete a key. Writes to a string are conditional on the version that
 // was read, so concurrent updates are not overwritten. Strings use the raw API, so bytes round-trip
 // exactly. Collections are in collection.js. An entry has a `type` only if it is a collection. Its `tag` is
-// its ETag (the version), and its `tags` are the labels by which clients invalidate keys.
+// its ETag (the version), and its `tags` are the labels by which clients invalidate keys. A lock cannot be
+// edited, because another owner, token or expiry time would break its mutual exclusion.
 
 import { call, Problem, readBytes } from './api.js';
 import { collectionEditor, elementInputs } from './collection.js';
@@ -13,7 +14,7 @@ import { describe, sizeText, tagList } from './key_details.js';
 import { problemBox } from './problem.js';
 import { expiryField, valueField } from './fields.js';
 import { database, execute, executeIf } from './redis.js';
-import { keyBytes, keyText, rawPath } from './value.js';
+import { keyBytes, keyText, lockOf, rawPath } from './value.js';
 
 // How often the countdown to a key's expiry is redrawn.
 const COUNT_EVERY_MS = 1000;
@@ -37,6 +38,11 @@ function details(entry) {
   const count = () => setText(expires, entry.expiresAtMs === null ? 'never' : format.left(entry.expiresAtMs - Date.now()));
   count();
   const detailRow = (name, value) => el('div', {}, el('dt', {}, name), value instanceof Node ? value : el('dd', {}, value));
+  if (entry.lock) {
+    const rows = [['Type', 'lock'], ['Owner', entry.lock.owner], ['Fencing token', entry.lock.fence], ['Expires in', expires], ['Group', entry.group]];
+    return { node: el('dl', { class: 'facts lock' }, ...rows.map(([name, value]) => detailRow(name, value))), count };
+  }
+
   const node = el('dl', { class: 'facts' },
     detailRow('Version', entry.tag.replaceAll('"', '')), detailRow('Group', entry.group), detailRow('Expires in', expires),
     detailRow('Size', entry.type ? sizeText(entry) : format.bytes(entry.bytes.length)),
@@ -111,8 +117,9 @@ export function editEntry(namespace, row, changed) {
       } else {
         const path = rawPath(namespace, keyBytes(row));
         const entry = { ...await read(path), tags: found.tags };
+        entry.lock = lockOf(row, entry.bytes);
         showDetails(entry);
-        content.replaceChildren(facts, editor(path, entry, row, { dialog, changed, load }));
+        content.replaceChildren(facts, (entry.lock ? lockButtons : editor)(path, entry, row, { dialog, changed, load }));
       }
       dialog.heading.focus();
     } catch (error) {
@@ -177,6 +184,18 @@ function editor(path, entry, row, { dialog, changed, load }) {
   const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
   return form(attempt(feedback, save, () => saveEdit(path, condition, value, expiry), saved),
     value.node, expiry.node, feedback, buttons(close, reload, remove, save));
+}
+
+function lockButtons(path, entry, row, { dialog, changed, load }) {
+  const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
+  const effect = ' is deleted, if it has not changed. Another client can then acquire the lock while its owner is still working.';
+  remove.addEventListener('click', () => confirmDelete(row, effect, () => call('DELETE', path, { headers: { 'If-Match': entry.tag } }), () => {
+    dialog.close();
+    changed();
+  }));
+  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
+  const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
+  return buttons(close, reload, remove);
 }
 
 function confirmDelete(row, effect, send, done) {

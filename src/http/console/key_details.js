@@ -6,14 +6,15 @@ import { TYPES } from './collection_types.js';
 import { el } from './dom.js';
 import * as format from './format.js';
 import { database, withoutOutcome } from './redis.js';
-import { decodeBase64, printable } from './value.js';
+import { decodeBase64, lockOf, printable } from './value.js';
 
 /** Bytes of a string that the list shows. */
 const PREVIEW_BYTES = 80;
 
 /**
  * Returns a row for each key, or null if it does not exist. `type` is undefined for a string. A key that cannot be read,
- * for example because its group has no leader, has a `problem`.
+ * for example because its group has no leader, has a `problem`. A lock has a `lock`, unless its owner is too long for the
+ * server's preview.
  */
 export async function describe(namespace, keys) {
   if (keys.length === 0) return [];
@@ -26,8 +27,10 @@ export async function describe(namespace, keys) {
     const name = { ...names[at], namespace, db };
     if (found.status !== 200) return found.status === 404 ? null : { ...name, problem: new Problem(found.status, found) };
     const { type, tags, version, group, size, expires_in_ms: leftMs } = found;
-    const preview = type ? undefined : printable(decodeBase64(found.preview_b64), PREVIEW_BYTES);
-    return { ...name, type, tags, version, group, size, preview, expiresAtMs: leftMs === null ? null : Date.now() + leftMs };
+    const bytes = type ? null : decodeBase64(found.preview_b64);
+    const lock = bytes?.length === size ? lockOf(name, bytes) : null;
+    const preview = lock ? `token ${lock.fence}, owner ${lock.owner}` : bytes && printable(bytes, PREVIEW_BYTES);
+    return { ...name, type, tags, version, group, size, lock, preview, expiresAtMs: leftMs === null ? null : Date.now() + leftMs };
   });
 }
 

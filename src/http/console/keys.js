@@ -46,7 +46,7 @@ function keyCell(changed) {
 
 const columns = (changed) => [
   { title: 'Key', header: true, make: () => keyCell(changed) },
-  { title: 'Type', text: ({ type, problem }) => (problem ? '–' : type ?? 'string') },
+  { title: 'Type', text: ({ type, lock, problem }) => (problem ? '–' : type ?? (lock ? 'lock' : 'string')) },
   { title: 'Size', number: true, text: sizeText },
   { title: 'Value', make: () => textView(({ preview, problem }) => (problem ? `▲ ${problem.title}` : preview ?? ''), { class: 'preview' }) },
   { title: 'Tags', make: tagsCell },

@@ -87,6 +87,18 @@ function decodeHex(text) {
   return Uint8Array.from(trimmed.match(/[0-9a-fA-F]{2}/g) ?? [], (pair) => parseInt(pair, 16));
 }
 
+// The value that the cluster writes for a lock. `JSON.parse` would round its fencing token, which has 64 bits.
+const LOCK_VALUE = /^\{"owner":("(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*"),"fence":(\d{1,20})\}$/;
+// The cluster takes no longer value for a lock.
+const LOCK_VALUE_BYTES_MAX = 2048;
+
+/** Returns the owner and the fencing token for display, or null unless the key is `lock:NAME` and has a lock's value. */
+export function lockOf({ key }, bytes) {
+  if (!key?.startsWith('lock:') || bytes.length > LOCK_VALUE_BYTES_MAX) return null;
+  const found = LOCK_VALUE.exec(utf8(bytes) ?? '');
+  return found && { owner: printable(new TextEncoder().encode(JSON.parse(found[1]))), fence: found[2] };
+}
+
 /** The key of a scan result, as bytes. */
 export function keyBytes({ key, key_b64: encoded }) {
   return encoded === undefined ? new TextEncoder().encode(key) : decodeBase64(encoded);
