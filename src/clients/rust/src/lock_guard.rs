@@ -8,10 +8,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::{
-    Client, ClientError, NODE_WAIT_MAX, Outcome, OwnedLock, ProblemType, Put, PutResult, RENEWALS_PER_TTL,
-    after,
-};
+use crate::locks::LockCall;
+use crate::{Client, ClientError, Outcome, OwnedLock, ProblemType, Put, PutResult, RENEWALS_PER_TTL, after};
 
 /// The pause before a call that found the cache unavailable is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -64,14 +62,28 @@ impl Client {
     /// [`LockError::Timeout`], or the error of the last request if the cache was unavailable until the end of
     /// the wait. A `ttl` above the namespace's maximum TTL is refused at once, as [`LockError::Client`].
     pub async fn lock(&self, name: &str, ttl: Duration, wait: Duration) -> Result<LockGuard, LockError> {
-        let owner = format!("{:032x}", random::bits128());
+        self.lock_as(name, &format!("{:032x}", random::bits128()), ttl, wait).await
+    }
+
+    /// Like [`Self::lock`], with an owner that no other acquisition uses. A process that cancels the wait and
+    /// exits can then await [`Self::release_owner`], because the release in the background would not run.
+    ///
+    /// # Errors
+    /// As for [`Self::lock`].
+    pub async fn lock_as(
+        &self,
+        name: &str,
+        owner: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<LockGuard, LockError> {
         let mut acquisition = Acquisition { client: self, name, owner, may_own_lock: false };
         let until = after(wait);
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            match acquisition.try_once(ttl, left.min(NODE_WAIT_MAX)).await {
+            let call = LockCall::next(until);
+            match acquisition.try_once(ttl, call).await {
                 Ok(Some(guard)) => return Ok(guard),
-                Ok(None) if Instant::now() < until => {}
+                Ok(None) if !call.has_ended_wait(until) => {}
                 Ok(None) => return Err(LockError::Timeout { name: name.to_owned(), wait }),
                 Err(error) if error.is_unavailable() && Instant::now() < until => {
                     sleep_until(until.min(after(RETRY_DELAY.max(error.delay_for_all_endpoints())))).await;
@@ -87,17 +99,17 @@ impl Client {
 struct Acquisition<'a> {
     client: &'a Client,
     name: &'a str,
-    owner: String,
+    owner: &'a str,
     may_own_lock: bool,
 }
 
 impl Acquisition<'_> {
-    async fn try_once(&mut self, ttl: Duration, wait: Duration) -> Result<Option<LockGuard>, ClientError> {
+    async fn try_once(&mut self, ttl: Duration, call: LockCall) -> Result<Option<LockGuard>, ClientError> {
         let mut started = Instant::now();
 
         // Set the flag before the call, because this future may be dropped while the request is in flight.
         let may_have_owned = std::mem::replace(&mut self.may_own_lock, true);
-        let lock = match self.client.acquire_lock(self.name, &self.owner, ttl, wait).await {
+        let lock = match self.client.acquire_once(self.name, self.owner, ttl, call).await {
             Ok(Some(lock)) => lock,
             Err(error) if error.outcome() == Outcome::Unknown => return Err(error),
             refused => {
@@ -127,7 +139,7 @@ impl Drop for Acquisition<'_> {
         if self.may_own_lock
             && let Ok(runtime) = Handle::try_current()
         {
-            let (client, name, owner) = (self.client.clone(), self.name.to_owned(), self.owner.clone());
+            let (client, name, owner) = (self.client.clone(), self.name.to_owned(), self.owner.to_owned());
             runtime.spawn(async move { client.release_owner(&name, &owner).await });
         }
     }
@@ -150,9 +162,15 @@ impl LockGuard {
         &self.lock
     }
 
+    /// Returns the time before which the lock cannot expire. Each renewal moves it, and it is in the past
+    /// once the lock is lost.
+    pub fn valid_until(&self) -> Instant {
+        *self.valid_until.borrow()
+    }
+
     /// Returns whether the lock is lost: a renewal was refused, or none has succeeded for a whole TTL.
     pub fn is_lost(&self) -> bool {
-        *self.valid_until.borrow() <= Instant::now()
+        self.valid_until() <= Instant::now()
     }
 
     /// Waits until the lock is lost. Use it in `tokio::select!` to stop the work.

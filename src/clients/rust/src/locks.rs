@@ -34,6 +34,29 @@ impl OwnedLock {
     }
 }
 
+/// One call of a wait for a lock. Each call waits only briefly, because the client cannot distinguish a node
+/// that waits from one that is paused.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LockCall {
+    wait: Duration,
+    /// Whether another call follows a refusal, for which the owner keeps its place in the lock's queue.
+    keeps_place: bool,
+}
+
+impl LockCall {
+    /// Returns the next call of a wait that ends at `until`.
+    pub(crate) fn next(until: Instant) -> Self {
+        let left = until.saturating_duration_since(Instant::now());
+        Self { wait: left.min(NODE_WAIT_MAX), keeps_place: left > NODE_WAIT_MAX }
+    }
+
+    /// Returns whether the refusal of this call ends the wait. A call that has kept the place never does,
+    /// even if its response is late, because the unused place would delay other waiters.
+    pub(crate) fn has_ended_wait(self, until: Instant) -> bool {
+        !self.keeps_place && Instant::now() >= until
+    }
+}
+
 impl Client {
     /// Acquires a lock for `ttl`, or extends it if `owner` already holds it. Waits up to `wait` while another
     /// owner holds it, then returns `None`. Each owner needs a unique name, such as a random one per process.
@@ -47,22 +70,31 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<OwnedLock>, ClientError> {
-        let body = json!({ "owner": owner, "ttl_ms": millis(ttl) });
-        let request = self.lock_request(Method::PUT, name, "").json(&body);
         let until = after(wait);
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-
-            // Each call waits only briefly, because the client cannot distinguish a node that waits from
-            // one that is paused.
-            match self.call_json(&request.clone().waiting(left.min(NODE_WAIT_MAX))).await {
-                Err(error) if error.is_definitely(ProblemType::Locked) => {}
-                result => return result.map(Some),
+            let call = LockCall::next(until);
+            let lock = self.acquire_once(name, owner, ttl, call).await?;
+            if lock.is_some() || call.has_ended_wait(until) {
+                return Ok(lock);
             }
+        }
+    }
 
-            if Instant::now() >= until {
-                return Ok(None);
-            }
+    /// Makes one call of a wait for a lock. Returns `None` if the lock is refused.
+    pub(crate) async fn acquire_once(
+        &self,
+        name: &str,
+        owner: &str,
+        ttl: Duration,
+        call: LockCall,
+    ) -> Result<Option<OwnedLock>, ClientError> {
+        let body = json!({ "owner": owner, "ttl_ms": millis(ttl) });
+        let query = if call.keeps_place { "?keep_place=true" } else { "" };
+        let request = self.lock_request(Method::PUT, name, query).json(&body).waiting(call.wait);
+
+        match self.call_json(&request).await {
+            Err(error) if error.is_definitely(ProblemType::Locked) => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -84,7 +116,12 @@ impl Client {
         self.release_owner(&lock.name, &lock.owner).await
     }
 
-    pub(crate) async fn release_owner(&self, name: &str, owner: &str) -> Result<bool, ClientError> {
+    /// Like [`Self::release_lock`], for an owner that may not know whether it has the lock. An owner that is
+    /// waiting loses its place in the lock's queue.
+    ///
+    /// # Errors
+    /// As for [`Self::put`].
+    pub async fn release_owner(&self, name: &str, owner: &str) -> Result<bool, ClientError> {
         #[derive(Deserialize)]
         struct ReleaseResponse {
             released: bool,

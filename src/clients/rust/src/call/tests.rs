@@ -420,6 +420,27 @@ fn number_that_json_cannot_represent_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_call_of_a_wait_for_a_lock_but_the_last_keeps_the_place() {
+    // In the last case, the first response arrives after the end of the wait.
+    for (wait_ms, response_ms, expected) in [
+        (0, 0, &[false][..]),
+        (1000, 1000, &[false]),
+        (2500, 1000, &[true, true, false]),
+        (1100, 1200, &[true, false]),
+    ] {
+        let wait = Duration::from_millis(wait_ms);
+        let script = move |_: &_| refuse(423, "locked", "not_applied").after_ms(response_ms);
+        let (client, nodes) = FakeNodes::start(&["a"], script);
+        assert_eq!(client.acquire_lock("l", "o", 9 * SECOND, wait).await.unwrap(), None);
+        assert!(matches!(client.lock("l", 9 * SECOND, wait).await, Err(crate::LockError::Timeout { .. })));
+
+        let kept: Vec<_> =
+            nodes.requests().iter().map(|sent| sent.path.contains("keep_place=true")).collect();
+        assert_eq!(kept, expected.repeat(2), "a wait of {wait_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_release_still_releases_the_lock() {
     let lock = r#"{"name":"l","owner":"o","fence":1,"expires_in_ms":1}"#;
     let (client, nodes) = FakeNodes::start(&["a"], |_| respond(200, lock));
