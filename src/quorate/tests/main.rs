@@ -18,6 +18,7 @@ mod invalid_values;
 mod json_output;
 mod liveness;
 mod loader_responses;
+mod lock_command;
 mod log_filter;
 mod memory_release;
 mod metrics_and_alerts;

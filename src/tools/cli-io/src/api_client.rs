@@ -108,6 +108,7 @@ impl CliResponse {
 #[derive(Debug)]
 pub struct ApiClient {
     client: Client,
+    endpoints: Vec<String>,
     peers: Arc<HttpPeers>,
     timeout: Duration,
     token: Option<HeaderValue>,
@@ -139,8 +140,8 @@ impl ApiClient {
 
     fn with_peers(endpoints: Vec<String>, timeout: Duration, tls: Option<Dialer>, peers: HttpPeers) -> Self {
         let peers = Arc::new(peers);
-        let client = Client::from_parts(endpoints, peers.clone()).timeout(timeout).fail_fast();
-        Self { client, peers, timeout, token: None, tls }
+        let client = Client::from_parts(endpoints.clone(), peers.clone()).timeout(timeout).fail_fast();
+        Self { client, endpoints, peers, timeout, token: None, tls }
     }
 
     /// Sets the token: the value of `Authorization`, marked as sensitive.
@@ -153,12 +154,19 @@ impl ApiClient {
         let peers = self.peers.clone();
         let token = self.token.clone();
         let tls = self.tls.clone();
-        Self { client: self.inner_at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
+        let endpoints = vec![endpoint];
+        Self { client: self.inner_at(endpoints.clone()), endpoints, peers, timeout: self.timeout, token, tls }
     }
 
     /// Returns the underlying client, whose errors are not yet converted to failures.
     pub fn inner(&self) -> Client {
         self.client.clone()
+    }
+
+    /// Like [`Self::inner`], but each call is retried until its timeout, so that it survives an election.
+    pub fn retrying(&self) -> Client {
+        let client = Client::from_parts(self.endpoints.clone(), self.peers.clone());
+        client.timeout(self.timeout).token(self.token.clone())
     }
 
     /// Returns the TLS settings, if there are any.

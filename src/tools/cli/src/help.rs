@@ -7,7 +7,7 @@ use crate::{Cli, examples};
 /// The commands by purpose, in the order of `quorate --help`.
 pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
     ("Server", &["serve", "demo", "config"]),
-    ("Keys", &["get", "set", "del", "incr", "ttl", "touch", "scan", "watch", "namespace"]),
+    ("Keys", &["get", "set", "del", "incr", "ttl", "touch", "scan", "watch", "lock", "namespace"]),
     ("Backup and migration", &["backup", "import", "export", "mirror"]),
     ("Cluster", &["status", "node", "rebalance", "group", "slots", "operation", "plan"]),
     ("Security", &["token", "tls"]),
@@ -34,7 +34,7 @@ const LOCAL: &[&str] = &[
 ];
 
 /// The commands whose output has a format of its own, so that `--output` only affects their errors.
-const FIXED_FORMAT: &[&str] = &["serve", "completion", "man", "openapi", "export", "mirror"];
+const FIXED_FORMAT: &[&str] = &["serve", "completion", "man", "openapi", "export", "mirror", "lock"];
 
 const CONNECTION_FLAGS: &str =
     "For --endpoint, --token-file, --timeout and other connection flags, see `quorate --help`.";

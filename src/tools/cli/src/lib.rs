@@ -25,6 +25,7 @@ mod host;
 mod key_stats;
 mod kv;
 pub mod limits;
+mod lock;
 mod log_filter;
 mod mirror;
 mod namespace;
@@ -95,6 +96,8 @@ enum Subcommands {
     Bigkeys(key_stats::ReportArgs),
     /// Print changes to keys until interrupted
     Watch(watch::WatchArgs),
+    /// Run a command while holding a distributed lock
+    Lock(lock::LockArgs),
     /// Continuously mirror keys to another cluster, to Redis or to Kafka
     Mirror(mirror::MirrorArgs),
     /// Back up and restore all keys, using a directory or an S3 bucket
@@ -161,6 +164,10 @@ enum Subcommands {
 
 /// Runs the program with the process's arguments and environment.
 pub fn main() -> ExitCode {
+    if program_name::is(lock::watchdog::PROGRAM_NAME) {
+        return lock::watchdog::run();
+    }
+
     let (format, result) = if program_name::is_redis_server() {
         (Format::Table, redis_config::run_server())
     } else {
@@ -207,6 +214,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Hotkeys(args) => run_with_session("hotkeys", cli.global, key_stats::hot_keys, args),
         Subcommands::Bigkeys(args) => run_with_session("bigkeys", cli.global, key_stats::big_keys, args),
         Subcommands::Watch(args) => run_with_session("watch", cli.global, watch::run, args),
+        Subcommands::Lock(args) => run_with_session("lock", cli.global, lock::run, args),
 
         Subcommands::Mirror(args) => {
             // A mirror uses only `--from` and `--to`, so an `http` endpoint in the environment is no error.

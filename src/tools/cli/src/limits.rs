@@ -43,3 +43,10 @@ pub const RESERVED_DESCRIPTORS: usize = 1024;
 /// If the Redis ports could use all descriptors that are not reserved, HTTP gets their number divided by
 /// this, so that health checks still work.
 pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;
+/// How often `quorate lock` checks its command and its lock. It polls because timers do not count a suspend.
+pub const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+/// The shortest TTL of `quorate lock`. A shorter one would leave too little time for a renewal.
+pub const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
+/// `quorate lock` sends SIGTERM when the TTL divided by this number remains. A renewal starts after a third
+/// of the TTL, so it has one third to succeed, and the command has the last third to stop.
+pub const LOCK_GRACE_DIVISOR: u32 = 3;

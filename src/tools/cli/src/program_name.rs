@@ -12,7 +12,7 @@ pub(crate) fn is_valkey_server() -> bool {
     is("valkey-server")
 }
 
-fn is(name: &str) -> bool {
+pub(crate) fn is(name: &str) -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
     Path::new(&program).file_name().is_some_and(|own| own == name)
 }

@@ -13,7 +13,7 @@ use crate::{examples, help, redis_config};
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference");
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs";
 
-const EXIT_CODES: [(Exit, &str); 8] = [
+const EXIT_CODES: [(Exit, &str); 11] = [
     (
         Exit::Done,
         "Success. `status` also exits with 0, and prints a warning, if the cluster is degraded but serves all slots.",
@@ -23,8 +23,8 @@ const EXIT_CODES: [(Exit, &str); 8] = [
     (Exit::NotFound, "The key, namespace, node, group, token or backup does not exist."),
     (
         Exit::Conflict,
-        "A condition such as `--if-version` failed, a file already exists, or `node ok-to-stop` found \
-         that the node must not stop now.",
+        "A condition such as `--if-version` failed, a file already exists, `lock` did not get its lock \
+         within `--wait`, or `node ok-to-stop` found that the node must not stop now.",
     ),
     (
         Exit::Unavailable,
@@ -37,6 +37,12 @@ const EXIT_CODES: [(Exit, &str); 8] = [
          The code is 1 instead if a restart can help: if the removal is not confirmed, or with \
          `--auto-id`, which lets a removed node join again under a new id.",
     ),
+    (
+        Exit::LockLost,
+        "`lock` could not keep its lock. If it keeps it, it exits with the status of its command.",
+    ),
+    (Exit::CannotExecute, "`lock` cannot execute its command."),
+    (Exit::CommandNotFound, "The command of `lock` does not exist."),
 ];
 
 const INTRODUCTION: &str = "\

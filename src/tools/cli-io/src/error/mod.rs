@@ -31,6 +31,12 @@ pub enum Exit {
     /// The node has been removed from its cluster, so a restart is useless. The systemd unit lists this
     /// code so that it does not restart the node.
     Removed = 7,
+    /// `quorate lock` could not keep its lock. The code is one that few commands use for themselves.
+    LockLost = 124,
+    /// `quorate lock` cannot execute its command. Shells use the same code.
+    CannotExecute = 126,
+    /// The command of `quorate lock` does not exist. Shells use the same code.
+    CommandNotFound = 127,
 }
 
 impl Exit {
@@ -45,6 +51,9 @@ impl Exit {
             Self::Unavailable => "unavailable",
             Self::Unknown => "unknown-outcome",
             Self::Removed => "removed",
+            Self::LockLost => "lock-lost",
+            Self::CannotExecute => "cannot-execute",
+            Self::CommandNotFound => "command-not-found",
         }
     }
 }
