@@ -69,6 +69,9 @@ impl Status {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
 
+        // A leader that has lost its quorum keeps its role in Raft, but its group is reported as leaderless.
+        let led = groups.iter().filter(|group| group.status().summary().leader == Some(self.storage.id));
+
         NodeView {
             id: self.storage.id,
             http: self.me.http.clone(),
@@ -76,7 +79,7 @@ impl Status {
             zone: self.me.zone.clone(),
             state: if self.storage.is_draining() { NodeState::Stopping } else { NodeState::Active },
             version: quorate_node::VERSION.into(),
-            leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
+            leads: Some(led.count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
             memory_max_bytes: Some(self.storage.config().memory_max),

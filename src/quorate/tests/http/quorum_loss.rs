@@ -212,3 +212,22 @@ async fn watch_of_a_namespace_ends_if_one_group_is_lost() {
     assert!(events.contains("event: end\ndata: {\"type\":\"/problems/no-leader\""), "{events}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_a_quorum_leads_no_group_in_the_status() {
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
+    cluster.client(0).put("/v1/cluster/groups/1/leader", r#"{"node":1}"#).await.json(200);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
+
+    let client = cluster.client(0);
+    eventually("no group has a leader", async || {
+        (client.get("/v1/cluster").await.json(200)["health"]["groups_ok"] == 0).then_some(())
+    })
+    .await;
+    for path in ["/v1/cluster", "/v1/cluster/nodes"] {
+        assert_eq!(client.get(path).await.json(200)["nodes"][0]["leads"], 0, "{path}");
+    }
+    cluster.stop().await;
+}
