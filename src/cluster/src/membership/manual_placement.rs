@@ -45,6 +45,13 @@ impl ManualChange {
         let before = metadata.manual_voters.get(&group).copied();
         let others = voters.iter().filter(|&&voter| voter != change.node()).count();
         let after = match (origin, change) {
+            // Adding a node that already votes changes nothing. The exception is the repetition of an
+            // interrupted addition, which has left the lower number of voters in the record.
+            (ChangeOrigin::Operator, GroupChange::AddVoter(node))
+                if voters.contains(&node) && before.is_none_or(|recorded| recorded >= voters.len()) =>
+            {
+                return Ok(None);
+            }
             (ChangeOrigin::Operator, GroupChange::AddVoter(_)) => others + 1,
             (ChangeOrigin::Operator, GroupChange::RemoveVoter(_)) => others,
             (ChangeOrigin::Rebalancer { manual_voters, .. }, _) if *manual_voters != before => {
@@ -116,7 +123,6 @@ mod tests {
         let unknown = Err(ChangeError::Unknown(String::new()));
         for (change, result, expected) in [
             (GroupChange::AddVoter(4), Ok(()), Some(4)),
-            (GroupChange::AddVoter(3), Ok(()), Some(3)),
             (GroupChange::AddVoter(4), unknown.clone(), Some(3)),
             (GroupChange::AddVoter(4), Err(ChangeError::Unresponsive(String::new())), None),
             (GroupChange::RemoveVoter(3), Ok(()), Some(2)),
@@ -125,6 +131,21 @@ mod tests {
             let mut metadata = bootstrap(5, 1).initial_metadata();
             begin(&mut metadata, change).end(&mut metadata, &result);
             assert_eq!(metadata.manual_voters.get(&1).copied(), expected, "{change:?} {result:?}");
+        }
+    }
+
+    #[test]
+    fn adding_an_existing_voter_only_completes_an_interrupted_addition() {
+        for (before, expected) in [(None, None), (Some(4), Some(4)), (Some(2), Some(3))] {
+            let mut metadata = bootstrap(5, 1).initial_metadata();
+            metadata.manual_voters.extend(before.map(|count| (1, count)));
+
+            let (voters, change) = ([1, 2, 3].into(), GroupChange::AddVoter(3));
+            let manual = ManualChange::begin(&mut metadata, 1, &voters, change, &ChangeOrigin::Operator);
+            if let Some(manual) = manual.unwrap() {
+                manual.end(&mut metadata, &Ok(()));
+            }
+            assert_eq!(metadata.manual_voters.get(&1).copied(), expected, "{before:?}");
         }
     }
 

@@ -141,3 +141,18 @@ async fn groups_are_merged_and_can_grow_again() {
     assert_eq!(eventually("a group is added", added).await, 4);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_that_change_no_voter_keep_the_automatic_placement() {
+    let cluster = Cluster::of_with(2, |config| config.replication_factor = 1).await;
+    let client = cluster.client(0);
+    let path = "/v1/cluster/groups/1/voters";
+    let voter = client.get(path).await.json(200)["voters"][0].as_u64().unwrap();
+
+    client.post(&format!("{path}?wait=30s"), &json!({ "node": voter }).to_string()).await.json(200);
+    client.delete(&format!("{path}/{}?wait=30s", 3 - voter)).await.not_applied(404, "unknown-node");
+
+    let members = client.get(path).await.json(200);
+    assert!(members["voters"] == json!([voter]) && members["placement"] == "automatic", "{members}");
+    cluster.stop().await;
+}
