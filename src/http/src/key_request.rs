@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::etag::EntityTags;
 use crate::extract::DataRequest;
 use crate::idempotency::Idempotency;
-use crate::problem::{ApiError, ApiResult, bad_request};
+use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::{HIT_HEADERS, LOCATION, WRITTEN_HEADERS};
@@ -146,7 +146,10 @@ impl FromRequestParts<AppState> for KeyRead {
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, KeyRejection> {
         let request = KeyRequest::parse(&app.node, parts)?;
-        request.caller.check_key("get", KeyAccess::READ, &request.target.key)?;
+        request
+            .caller
+            .check_key("get", KeyAccess::READ, &request.target.key)
+            .map_err(in_namespace(&request.target.namespace))?;
         let cached = etag::cached_versions(&parts.headers)?;
         request.check_route(&app.node, parts)?;
         Ok(Self { request, cached })
@@ -169,9 +172,11 @@ impl FromRequestParts<AppState> for KeyWrite {
         let request = KeyRequest::parse(&app.node, parts)?;
         let KeyRequest { caller, target, .. } = &request;
         if !caller.any_selector(|selector| selector.allows_stored_key(KeyAccess::WRITE, &target.key)) {
-            return Err(Denied::Forbidden("this user may not write this key".into()).into());
+            let denied = Denied::Forbidden("this user may not write this key".into());
+            return Err(in_namespace(&target.namespace)(denied).into());
         }
-        let fence = parse_fence(&parts.headers, caller, target.key.namespace())?;
+        let fence = parse_fence(&parts.headers, caller, target.key.namespace())
+            .map_err(in_namespace(&target.namespace))?;
         let fill = fill_lease::parse_fill_token(&parts.headers)?;
         let idempotency = Idempotency::parse(parts, caller)?;
         let condition = etag::put_condition(&parts.headers)?;
@@ -206,7 +211,7 @@ impl KeyWrite {
         let KeyRequest { target, caller, deadline, .. } = &self.request;
         let sent = operation.command(target.key.clone(), self.condition);
         let command = with_tags(sent.clone(), self.kept_tags.as_ref());
-        caller.check_command(&command)?;
+        caller.check_command(&command).map_err(in_namespace(&target.namespace))?;
 
         let write = self.idempotency.write(command, self.fence, target, |digest| {
             digest.add(&self.kept_tags.is_some());
@@ -256,7 +261,10 @@ impl KeyWrite {
             Command::Touch(touch) => return self.renew_lease(app, token, touch.ttl_ms).await,
             Command::Delete(_) => return self.renew_lease(app, token, 0).await,
             Command::Set(set) => {
-                self.request.caller.check_command(&command)?;
+                self.request
+                    .caller
+                    .check_command(&command)
+                    .map_err(in_namespace(&self.request.target.namespace))?;
                 let written =
                     app.node.fill_leases().write_filled(set.clone(), token, self.request.deadline).await?;
                 return respond_to_write(&self.request.target, &command, &written);
@@ -281,11 +289,10 @@ impl KeyWrite {
                 format!("ttl_ms is {ttl_ms}, but a fill lease lasts at most {limit} ms; renew it more often");
             return Err(invalid_value(detail).into());
         }
-        self.request.caller.check_key(
-            if ttl_ms == 0 { "cache.release" } else { "cache.renew" },
-            KeyAccess::WRITE,
-            key,
-        )?;
+        self.request
+            .caller
+            .check_key(if ttl_ms == 0 { "cache.release" } else { "cache.renew" }, KeyAccess::WRITE, key)
+            .map_err(in_namespace(&self.request.target.namespace))?;
         let result = app.node.fill_leases().renew(key, token, ttl, self.request.deadline).await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
@@ -301,7 +308,7 @@ impl KeyWrite {
             .into());
         }
         let command = Command::Delete(Delete { key: self.request.target.key.clone(), condition });
-        self.request.caller.check_command(&command)?;
+        self.request.caller.check_command(&command).map_err(in_namespace(&self.request.target.namespace))?;
         let result = app
             .node
             .fill_leases()
@@ -356,7 +363,10 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
         },
         Some((fill, wait)) => {
             // A fill lease blocks other readers, so it requires write permission.
-            request.caller.check_key("cache.get", KeyAccess::BOTH, &request.target.key)?;
+            request
+                .caller
+                .check_key("cache.get", KeyAccess::BOTH, &request.target.key)
+                .map_err(in_namespace(&request.target.namespace))?;
             app.node.fill_leases().read_or_fill(read, fill, request.deadline + wait).await?
         }
     };

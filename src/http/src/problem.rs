@@ -190,8 +190,22 @@ const fn challenge(kind: ErrorKind) -> Option<&'static str> {
     }
 }
 
+/// Returns a conversion that names the namespace in a `forbidden` error. A user's rules apply to certain
+/// namespaces, so the wrong namespace is a common cause.
+pub(crate) fn in_namespace<E: Into<Error>>(name: &str) -> impl FnOnce(E) -> Error {
+    move |error| {
+        let mut error = error.into();
+        if error.kind == ErrorKind::Forbidden {
+            error.detail = format!("in the namespace {name:?}, {}", error.detail);
+        }
+        error
+    }
+}
+
 pub(crate) fn render(response: &mut Response, error: &Error, request_id: &str) {
-    let text = serde_json::to_vec(&Problem::from_error(error, Some(request_id))).unwrap_or_default();
+    let mut text = serde_json::to_vec(&Problem::from_error(error, Some(request_id))).unwrap_or_default();
+    text.push(b'\n');
+
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     headers.remove(header::CONTENT_LENGTH);

@@ -90,6 +90,9 @@ impl<'a> OperationFields<'a> {
             let known = Self::default().fields().map(|(name, _)| name);
             let names = field_names(text).unwrap_or_default();
             match names.keys().find(|name| !known.contains(&name.as_str())) {
+                Some(name) if name == "ttl" => {
+                    bad_request("unknown field `ttl`; use `ttl_ms`, which is in milliseconds")
+                }
                 Some(name) => {
                     bad_request(format!("unknown field `{name:.40}`; /v1/openapi.json lists the fields"))
                 }

@@ -94,6 +94,16 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
     error
 }
 
+/// Returns the error for a name that no namespace has.
+#[cold]
+pub fn unknown_namespace(name: &str) -> Error {
+    let detail = format!(
+        "no namespace {name:?} in this cluster; create it with `quorate namespace set NAME`, or with \
+         PUT /v1/namespaces/NAME"
+    );
+    Error::not_applied(ErrorKind::UnknownNamespace, detail)
+}
+
 /// Returns the error of a failed admin operation. Its earlier steps are not undone, so the outcome is
 /// unknown.
 pub fn operation_error(operation: &Operation) -> Error {

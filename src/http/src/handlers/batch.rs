@@ -33,7 +33,7 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
-use crate::problem::{ApiResult, Problem, bad_request};
+use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, VALUES};
@@ -345,7 +345,7 @@ pub(crate) fn parse(
         fields.allow_only(&["op", "ns", "key", "key_b64"])?;
         let (consistency, max_staleness) = query.freshness()?;
         let key = target.key.clone();
-        caller.check_key("get", KeyAccess::READ, &key)?;
+        caller.check_key("get", KeyAccess::READ, &key).map_err(in_namespace(&target.namespace))?;
         let part = match query.get("values") {
             _ if query.flag("preview")? => ValuePart::Preview,
             Some("false") => ValuePart::Metadata,
@@ -355,7 +355,7 @@ pub(crate) fn parse(
     }
     let edit = fields.write_operation(&["ns", "key", "key_b64", "if_version"], app.value_bytes_max())?;
     let command = edit.command(target.key.clone(), condition(&fields)?);
-    caller.check_command(&command)?;
+    caller.check_command(&command).map_err(in_namespace(&target.namespace))?;
     Ok(BatchOperation::Write(target, command))
 }
 

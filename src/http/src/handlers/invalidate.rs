@@ -11,8 +11,9 @@ use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{DataRequest, RequestBody};
-use crate::problem::{ApiResult, bad_request};
+use crate::problem::{ApiResult, bad_request, in_namespace};
 use crate::response::json;
 use crate::route::{HttpRoute, RouteAccess};
 use crate::write_request::non_null;
@@ -61,9 +62,15 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 async fn invalidate(
     State(app): State<AppState>,
     DataRequest { caller, deadline, .. }: DataRequest,
+    audit: RequestAudit,
     body: RequestBody,
 ) -> ApiResult {
     let InvalidateBody { ns, tags, prefix } = body.object(&app).await?;
+    if prefix.as_deref() == Some("") {
+        audit.select();
+        audit.name("ns", &ns);
+    }
+
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
         let detail =
@@ -75,11 +82,13 @@ async fn invalidate(
     }
     // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
-    caller.check_prefix("cache.invalidate", KeyAccess::WRITE, namespace, covered.as_bytes())?;
+    caller
+        .check_prefix("cache.invalidate", KeyAccess::WRITE, namespace, covered.as_bytes())
+        .map_err(in_namespace(&ns))?;
 
     // An empty prefix empties the namespace, so it also requires the permission for `FLUSHDB`.
     if prefix.as_deref() == Some("") {
-        caller.check_prefix("flushdb", KeyAccess::WRITE, namespace, b"")?;
+        caller.check_prefix("flushdb", KeyAccess::WRITE, namespace, b"").map_err(in_namespace(&ns))?;
     }
     let tags = Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))?;
     let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath, RequestBody};
 use crate::limits::{BATCH_OPERATIONS_MAX, BODY_BYTES_MAX};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiError, ApiResult, in_namespace};
 use crate::query_string::Query;
 use crate::response::json;
 use crate::route::RouteAccess::Keys;
@@ -209,7 +209,9 @@ impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES>
 
         // The permission is checked before an unknown namespace is reported. An unknown name is checked as
         // if it were the default namespace.
-        caller.check_prefix(command, access, *id.as_ref().unwrap_or(&DEFAULT_NAMESPACE), b"")?;
+        caller
+            .check_prefix(command, access, *id.as_ref().unwrap_or(&DEFAULT_NAMESPACE), b"")
+            .map_err(in_namespace(&name))?;
         caller.check_right(Right::Replicate)?;
         Ok(Self { name, id: id?, query, deadline })
     }

@@ -1,11 +1,11 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
 use axum::extract::State;
-use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
-use quorate_api::error::{Error, ErrorKind};
+use quorate_api::error::ErrorKind;
+use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning};
 use quorate_api::types::{NamespaceConfig, NamespaceView};
 use quorate_config::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
-use quorate_node::errors::invalid_value;
+use quorate_node::errors::{invalid_value, unknown_namespace};
 use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -91,7 +91,7 @@ async fn show(
 ) -> ApiResult {
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
-    json(&found.ok_or_else(|| Error::not_applied(UnknownNamespace, "unknown namespace"))?)
+    json(&found.ok_or_else(|| unknown_namespace(&name))?)
 }
 
 async fn put(

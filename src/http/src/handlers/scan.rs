@@ -18,7 +18,7 @@ use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath};
 use crate::key_path::explain_namespaces;
 use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
-use crate::problem::{ApiResult, bad_request};
+use crate::problem::{ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow, freshness_headers, is_heavy, json};
 use crate::route::parameters::{CONSISTENCY, CURSOR, LIMIT, PREFIX, VALUES};
@@ -65,7 +65,9 @@ async fn scan(
     };
     let prefix = query.get("prefix").unwrap_or_default();
     for command in if scan.values { &["scan", "get"][..] } else { &["scan"] } {
-        caller.check_prefix(command, KeyAccess::READ, scan.namespace, prefix.as_bytes())?;
+        caller
+            .check_prefix(command, KeyAccess::READ, scan.namespace, prefix.as_bytes())
+            .map_err(in_namespace(&namespace))?;
     }
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;

@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_auth::Caller;
+use quorate_auth::{Caller, KeyAccess};
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
 use quorate_primitives::key::NamespaceId;
@@ -23,7 +23,7 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
 use crate::key_request::parse_fence;
 use crate::limits::BATCH_OPERATIONS_MAX;
-use crate::problem::{ApiError, ApiResult, bad_request};
+use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json};
 use crate::route::headers::GROUP_HEADERS;
@@ -112,12 +112,17 @@ async fn txn(
         then: commands(&then),
         otherwise: commands(&otherwise),
     });
-    caller.check_command(&command)?;
+
+    // The operations were checked when they were parsed.
+    for (target, _) in &compared {
+        caller.check_key("get", KeyAccess::READ, &target.key).map_err(in_namespace(&target.namespace))?;
+    }
 
     let written_targets = then.iter().chain(&otherwise).map(|(target, _)| target);
     let no_key = || bad_request("a transaction requires at least one comparison or operation");
     let first = compared.iter().map(|(target, _)| target).chain(written_targets).next().ok_or_else(no_key)?;
-    let fence = fence_of(&headers, &caller, &command, first.key.namespace())?;
+    let fence = fence_of(&headers, &caller, &command, first.key.namespace())
+        .map_err(in_namespace(&first.namespace))?;
 
     let write = idempotency.write(command, fence, first, |sent| {
         sent.add(&("txn", compared.len(), then.len()));

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath};
 use crate::limits::WATCH_ENDS_WITHIN;
-use crate::problem::{ApiResult, Problem};
+use crate::problem::{ApiResult, Problem, in_namespace};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow};
 use crate::route::parameters::{AFTER, ONE_KEY, PREFIX, PROGRESS, STREAM_DURATION, VALUES};
@@ -153,8 +153,10 @@ async fn watch(
         parse(app.node.namespace(&name)?, &query, &headers)?;
 
     match &watch.key {
-        Some(key) => caller.check_key("get", KeyAccess::READ, key)?,
-        None => caller.check_prefix("get", KeyAccess::READ, namespace, &watch.prefix)?,
+        Some(key) => caller.check_key("get", KeyAccess::READ, key).map_err(in_namespace(&name))?,
+        None => caller
+            .check_prefix("get", KeyAccess::READ, namespace, &watch.prefix)
+            .map_err(in_namespace(&name))?,
     }
 
     // Refuse the request if this node cannot serve the watch. Otherwise the stream would end at once, and the

@@ -14,7 +14,7 @@ use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_primitives::time::GroupTime;
-use quorate_state::command::{Command, Reply, Written};
+use quorate_state::command::{Command, Rejection, Reply, Written};
 use quorate_state::map::Entry;
 use serde::Serialize;
 
@@ -169,6 +169,11 @@ pub(crate) fn from_write<'a>(
             let body = Body::Deleted { deleted: *deleted, version: *version };
             Ok(KeyResponse { status: StatusCode::OK, body })
         }
+        Reply::Rejected(Rejection::Missing) if matches!(command, Command::Incr(_)) => {
+            let mut error = rejection_error(&Rejection::Missing, write.group);
+            error.detail += "; to create a missing counter, give incr the field `init`, such as 0";
+            Err(error)
+        }
         Reply::Rejected(rejection) => Err(rejection_error(rejection, write.group)),
         Reply::Done
         | Reply::Many(_)
@@ -279,6 +284,9 @@ fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {
     serde_json::to_writer(&mut text, body).map_err(|error| {
         Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
     })?;
+
+    // Without a final newline, a shell prints its prompt on the same line as the output of curl.
+    text.push(b'\n');
     Ok(text)
 }
 

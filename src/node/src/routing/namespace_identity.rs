@@ -20,6 +20,7 @@ use quorate_primitives::key::{NUMBERED_NAMESPACES, NamespaceId};
 use tokio::time::{Instant, sleep};
 
 use super::{Router, wait_deadline};
+use crate::errors::unknown_namespace;
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, ROUTE_PAUSE};
 use crate::metadata::ClusterMetadata;
 
@@ -90,10 +91,7 @@ impl Router {
         let found = NAMES.try_with(|names| names.metadata.as_deref().map(look_up));
         match found.unwrap_or_else(|_| self.metadata.with(look_up)) {
             Some(Some(id)) => Ok(id),
-            Some(None) => {
-                let detail = format!("no namespace {name:?} in this cluster");
-                Err(Error::not_applied(ErrorKind::UnknownNamespace, detail))
-            }
+            Some(None) => Err(unknown_namespace(name)),
             None => Err(self.no_metadata()),
         }
     }

@@ -23,6 +23,27 @@ async fn denial_reports_the_cause_and_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn denial_names_the_namespace() {
+    let secured = AuthCluster::single().await;
+    secured.as_root("PUT", "/v1/namespaces/sessions", "{}").await.json(200);
+    let (_, token) = secured.token("app", &["~* +@all -@admin db=default"]).await;
+    for (method, path, body) in [
+        ("GET", "/v1/kv/sessions/a", ""),
+        ("PUT", "/v1/raw/sessions/a", "1"),
+        ("GET", "/v1/kv/sessions", ""),
+        ("GET", "/v1/watch/sessions", ""),
+        ("PUT", "/v1/locks/sessions/a", r#"{"owner":"o","ttl_ms":1000}"#),
+        ("POST", "/v1/invalidate", r#"{"ns":"sessions","prefix":"a"}"#),
+        ("POST", "/v1/txn", r#"{"compare":[{"ns":"sessions","key":"a","version":1}]}"#),
+        ("POST", "/v1/txn", r#"{"then":[{"op":"delete","ns":"sessions","key":"a"}]}"#),
+    ] {
+        let problem = secured.call(Some(&token), method, path, body).await.problem(403, "forbidden");
+        assert!(problem["detail"].as_str().unwrap().contains(r#"namespace "sessions""#), "{path}: {problem}");
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn denial_does_not_wait_for_the_body() {
     let secured = AuthCluster::single().await;
     let (_, token) = secured.token("reader", &["%R~* +@all -@admin db=default"]).await;

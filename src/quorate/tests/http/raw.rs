@@ -113,3 +113,24 @@ async fn no_response_may_be_shared_or_reused_without_validation() {
         assert!(response.header("cache-control").starts_with("private, no-cache"), "{response:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_responses_end_with_one_newline_but_raw_values_do_not() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    for (method, path, body) in [
+        ("PUT", JSON, r#"{"value":{"a":1}}"#),
+        ("GET", JSON, ""),
+        ("GET", "/v1/kv/$ns", ""),
+        ("GET", "/v1/raw/$ns/missing", ""),
+        ("GET", "/v1/nothing", ""),
+        ("GET", "/v1/cluster", ""),
+        ("GET", "/v1/openapi.json", ""),
+        ("POST", "/v1/redis", r#"["PING"]"#),
+    ] {
+        let response = client.send(method, path, &[], body).await;
+        assert!(response.body.ends_with(b"}\n"), "{path}: {response:?}");
+        assert_eq!(response.header("content-length"), response.body.len().to_string(), "{path}");
+    }
+    assert_eq!(client.get(PATH).await.body, r#"{"a":1}"#);
+}
