@@ -15,7 +15,7 @@
 //! to its user, and `recheck` tests that the user has not expired and that the registry is still confirmed.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -28,6 +28,7 @@ use quorate_runtime::rate_limit::RateLimiter;
 use tokio::sync::watch;
 
 use crate::acl_log::AclLog;
+use crate::audit::AuditLog;
 use crate::caller::{Basis, Caller, Denied, SignIn, is_among};
 use crate::limits::USERS_UNCONFIRMED_MAX;
 use crate::login_limiter::Limiter;
@@ -123,6 +124,7 @@ pub struct Authenticator {
     rates: RateLimiter<u64>,
     metrics: AuthMetrics,
     log: AclLog,
+    audit: AuditLog,
 }
 
 impl Authenticator {
@@ -154,6 +156,7 @@ impl Authenticator {
             rates: RateLimiter::default(),
             metrics: AuthMetrics::default(),
             log: AclLog::new(options.log_max_len),
+            audit: AuditLog::default(),
         };
 
         authenticator.install(0, &UserRegistry::default());
@@ -380,6 +383,25 @@ impl Authenticator {
     /// Returns the ACL log.
     pub fn log(&self) -> &AclLog {
         &self.log
+    }
+
+    /// Returns the audit log.
+    pub fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+
+    /// Logs a failed login with these credentials. The line names the user only if it exists, because an
+    /// unknown name may be a password in the wrong field.
+    pub fn audit_failed_login(&self, name: Option<&[u8]>, password: &[u8], client: Option<SocketAddr>) {
+        let known = self.known.load();
+        let name = name.unwrap_or(DEFAULT_USER.as_bytes());
+        let root = self.root.as_ref().filter(|root| root.name().as_bytes() == name);
+
+        let user = match token_id(password) {
+            Some(id) if name == DEFAULT_USER.as_bytes() => known.caller(id),
+            _ => known.caller_named(name).or_else(|| Some(known.sign_in(root?, Basis::Root))),
+        };
+        self.audit.source(user, client).log_failed_login();
     }
 
     /// Counts an authentication decision in the metrics.

@@ -40,3 +40,17 @@ pub const ACL_LOG_TEXT_BYTES_MAX: usize = 512;
 pub const ACL_LOG_GROUPED_ENTRIES: usize = 10;
 /// A denial is added to an equal entry only if that entry was last updated within this time, as in Redis.
 pub const ACL_LOG_GROUPED_WITHIN: Duration = Duration::from_secs(60);
+/// Longest name in a line of the audit log, in bytes before escaping. Longer ones are shortened.
+pub const AUDIT_NAME_BYTES_MAX: usize = 128;
+/// Maximum number of names in the object of one line of the audit log.
+pub const AUDIT_NAMES_MAX: usize = 16;
+/// Maximum number of lines for refused requests in one [`AUDIT_WINDOW`]. Failed logins have as many again.
+pub const AUDIT_REFUSALS_MAX: u64 = 100;
+/// The period to which [`AUDIT_REFUSALS_MAX`] applies.
+pub const AUDIT_WINDOW: Duration = Duration::from_secs(10);
+/// How long the audit log counts omitted lines before it writes their summary.
+pub const AUDIT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
+/// The interval between the lines of a bulk transfer.
+pub const AUDIT_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of bulk transfers that the audit log remembers. Each chunk of a further one is logged.
+pub const AUDIT_TRANSFERS_MAX: usize = 1024;

@@ -18,7 +18,7 @@ use subtle::ConstantTimeEq;
 use crate::limits::TOKEN_SECRET_BYTES;
 
 /// The start of every token. It lets scanners for leaked secrets recognize tokens.
-const TOKEN_PREFIX: &str = "qrt_";
+pub(crate) const TOKEN_PREFIX: &str = "qrt_";
 
 /// Returns the text of a token for the user with this id. `secret` must be random.
 pub fn new_token(id: u64, secret: &[u8; TOKEN_SECRET_BYTES]) -> Secret {

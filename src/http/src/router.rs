@@ -23,7 +23,9 @@ use quorate_auth::Caller;
 use quorate_cluster::Starting;
 use quorate_node::NameResolution;
 use quorate_node::deadline::Deadline;
+use quorate_telemetry::trace;
 
+use crate::audit::{Coverage, RequestAudit};
 use crate::extract::Admitted;
 use crate::handlers::{health, routes};
 use crate::idempotency::{self, OverRateLimit};
@@ -42,7 +44,7 @@ pub(crate) fn router(app: AppState) -> Router {
         let method = MethodFilter::try_from(route.method.clone()).expect("routes use standard methods");
         for pattern in route.patterns() {
             let others = paths.remove(pattern).unwrap_or_default();
-            paths.insert(pattern, others.on(method, Endpoint { route, pattern }));
+            paths.insert(pattern, others.on(method, Endpoint { route, pattern, audited: route.audited() }));
         }
     }
     let mut router = Router::new();
@@ -68,15 +70,39 @@ pub(crate) fn startup_router(starting: Starting) -> Router {
 struct Endpoint {
     route: &'static HttpRoute,
     pattern: &'static str,
+    /// The route's action in the audit log, if it is audited.
+    audited: Option<&'static (&'static str, Coverage)>,
 }
 
 impl Handler<(), AppState> for Endpoint {
     type Future = BoxFuture<'static, Response>;
 
     fn call(self, request: Request, app: AppState) -> Self::Future {
+        let Some(audited) = self.audited else { return self.respond(request, app, None) };
+
+        Box::pin(async move {
+            let source = app.node.authenticator().audit().source(None, trace::client());
+            let audit = RequestAudit::begin(source, audited, self.pattern, request.uri().path());
+            let mut request = request;
+            request.extensions_mut().insert(audit.clone());
+
+            let response = self.respond(request, app, Some(audit.clone())).await;
+            audit.finish(&response);
+            response
+        })
+    }
+}
+
+impl Endpoint {
+    fn respond(
+        self,
+        request: Request,
+        app: AppState,
+        audit: Option<RequestAudit>,
+    ) -> BoxFuture<'static, Response> {
         Box::pin(async move {
             let (mut parts, body) = request.into_parts();
-            let caller = match auth::admit(&app.node, &parts, self.route.access) {
+            let caller = match auth::admit(&app.node, &parts, self.route.access, audit.as_ref()) {
                 Ok(caller) => caller,
                 Err(refusal) => return *refusal,
             };
@@ -111,11 +137,9 @@ impl Handler<(), AppState> for Endpoint {
             response
         })
     }
-}
 
-impl Endpoint {
     async fn serve(self, app: &AppState, parts: &mut Parts, body: Body, caller: Option<Caller>) -> ApiResult {
-        let Self { route, pattern } = self;
+        let Self { route, pattern, .. } = self;
         let query = inputs::check(route, parts)?;
         let deadline = query.deadline(app.node.request_timeout())?;
 
@@ -161,7 +185,7 @@ async fn unknown_method(State(app): State<AppState>, parts: Parts) -> Response {
 /// Responds to a request that matches no route. Only an administrator learns that the route does not exist.
 /// Other callers get an authentication or permission error.
 fn refuse(app: &AppState, parts: &Parts, error: Error) -> Response {
-    if let Err(refusal) = auth::admit(&app.node, parts, RouteAccess::Admin) {
+    if let Err(refusal) = auth::admit(&app.node, parts, RouteAccess::Admin, None) {
         return *refusal;
     }
     let response = ApiError(key_path::explain_namespaces(error, parts.uri.path())).into_response();

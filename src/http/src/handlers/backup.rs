@@ -25,6 +25,7 @@ use serde::Serialize;
 
 use super::mirror::NamespaceWrite;
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, DataRequest, JsonBody, NamespacePath, OptionalJsonBody, RequestBody};
 use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
 use crate::problem::{ApiResult, bad_request};
@@ -145,12 +146,23 @@ async fn raise_versions(State(app): State<AppState>, request: NamespaceWrite) ->
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn import(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
+async fn import(
+    State(app): State<AppState>,
+    request: NamespaceWrite,
+    audit: RequestAudit,
+    body: RequestBody,
+) -> ApiResult {
     let NamespaceWrite { id: namespace, query, deadline, .. } = request;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
+
+    // The command line sends an import without keys to learn the size limit, also in a dry run.
+    if keys.is_empty() {
+        audit.skip();
+    }
+
     let prepare = |copied: CopiedKey| {
         // `--value-max` applies only to strings. Only memory limits the size of a collection.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
@@ -180,6 +192,7 @@ async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body
 async fn import_functions(
     State(app): State<AppState>,
     admin: AdminRequest,
+    audit: RequestAudit,
     NamespacePath(name): NamespacePath,
     body: RequestBody,
 ) -> ApiResult {
@@ -193,6 +206,10 @@ async fn import_functions(
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
+
+    // The Redis server logs the command, with the name of the library.
+    audit.skip();
+
     // The two commands run as a transaction, so that the library cannot reach another database if `SELECT`
     // is refused.
     let caller = admin.caller.clone();

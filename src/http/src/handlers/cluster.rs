@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::operations::operation_response;
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, JsonBody, NodePath, OptionalJsonBody, RequestBody};
 use crate::problem::{ApiResult, bad_request};
 use crate::request_body::UniqueFields;
@@ -177,8 +178,16 @@ async fn settings(State(app): State<AppState>, admin: AdminRequest) -> ApiResult
     json(&admin.with_deadline(app.node.settings().show()).await?)
 }
 
-async fn change_settings(State(app): State<AppState>, admin: AdminRequest, body: RequestBody) -> ApiResult {
-    let UniqueFields(changes) = body.object(&app).await?;
+async fn change_settings(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    audit: RequestAudit,
+    body: RequestBody,
+) -> ApiResult {
+    let UniqueFields::<Option<String>>(changes) = body.object(&app).await?;
+    for name in changes.keys() {
+        audit.name("setting", name);
+    }
 
     // A memory limit below the minimum is refused, because it is probably a size without its unit.
     admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.deadline)).await?;
@@ -227,9 +236,12 @@ async fn node(State(app): State<AppState>, admin: AdminRequest, NodePath(node): 
 async fn add_node(
     State(app): State<AppState>,
     admin: AdminRequest,
+    audit: RequestAudit,
     JsonBody(body): JsonBody<AddNodeBody>,
 ) -> ApiResult {
     let AddNodeBody { id, http, peer, zone } = body;
+    audit.name("node", id);
+
     let spec = NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None };
     json(&admin.with_deadline(app.node.membership().add_node(spec)).await?)
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::operations::operation_response;
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, GroupPath, JsonBody, NodePath, OptionalJsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
@@ -182,9 +183,13 @@ async fn merge_groups(State(app): State<AppState>, admin: AdminRequest) -> ApiRe
 async fn move_slots(
     State(app): State<AppState>,
     admin: AdminRequest,
+    audit: RequestAudit,
     JsonBody(body): JsonBody<MoveSlotsBody>,
 ) -> ApiResult {
     let MoveSlotsBody { first, last, to } = body;
+    audit.name("slots", format_args!("{first}-{last}"));
+    audit.name("group", to);
+
     admin.with_deadline(app.node.rebalancer().check_slot_move((first, last), to)).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
     operation_response(&app, &admin, operation).await
@@ -241,8 +246,10 @@ async fn transfer_leader(
     State(app): State<AppState>,
     admin: AdminRequest,
     GroupPath(group): GroupPath,
+    audit: RequestAudit,
     JsonBody(NodeBody { node: leader }): JsonBody<NodeBody>,
 ) -> ApiResult {
+    audit.name("node", leader);
     app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
     json(&LeaderTransferred { group, leader })
 }
@@ -258,9 +265,11 @@ async fn snapshot(
 
 /// Declares a route that gives the node in the request body a role in the group.
 fn add(path: &'static str, change: fn(NodeId) -> GroupChange) -> HttpRoute {
-    let handler = move |State(app), admin, GroupPath(group), JsonBody(NodeBody { node })| {
-        start(app, admin, group, change(node))
-    };
+    let handler =
+        move |State(app), admin, audit: RequestAudit, GroupPath(group), JsonBody(NodeBody { node })| {
+            audit.name("node", node);
+            start(app, admin, group, change(node))
+        };
     HttpRoute::post(path, Admin, handler).example(r#"{"node": 4}"#).errors(&[UnknownNode]).long_running()
 }
 

@@ -16,8 +16,10 @@ use quorate_auth::acl_log::Denial;
 use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
 use quorate_runtime::clock;
+use quorate_telemetry::trace;
 use quorate_transport::admission::Ticket;
 
+use crate::audit::RequestAudit;
 use crate::problem::ApiError;
 use crate::route::RouteAccess;
 
@@ -35,8 +37,15 @@ pub(crate) fn admit(
     node: &ClusterNode,
     request: &Parts,
     access: RouteAccess,
+    audit: Option<&RequestAudit>,
 ) -> Result<Option<Caller>, Box<Response>> {
-    let caller = authorize(node, request, access).map_err(|denied| {
+    // The audit log also names a user that lacks the permission.
+    let authenticated = authenticate(node, request, access);
+    if let (Some(audit), Ok(caller)) = (audit, &authenticated) {
+        audit.set_user(caller);
+    }
+
+    let caller = authorize(node, authenticated, access).map_err(|denied| {
         node.authenticator().count(GuardedProtocol::Http, Some(&denied));
         ApiError::from(denied).into_response()
     })?;
@@ -70,10 +79,12 @@ pub(crate) fn count(node: &ClusterNode, response: &Response) {
     node.authenticator().count(GuardedProtocol::Http, error.map(|_| Denied::Forbidden("".into())).as_ref());
 }
 
-/// Authenticates and authorises the caller. Returns `None` if the endpoint is public and the request has no
-/// valid credentials.
-fn authorize(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result<Option<Caller>, Denied> {
-    let authenticated = authenticate(node, request, access);
+/// Authorises the caller. Returns `None` if the endpoint is public and the request has no valid credentials.
+fn authorize(
+    node: &ClusterNode,
+    authenticated: Result<Caller, Denied>,
+    access: RouteAccess,
+) -> Result<Option<Caller>, Denied> {
     match access {
         // A health probe with an invalid token must not consider the node dead.
         RouteAccess::Open | RouteAccess::Health => return Ok(authenticated.ok()),
@@ -107,6 +118,7 @@ fn authenticate(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Res
     if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {
         let denial = Denial::new("auth", "http", b"AUTH", user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()));
         authenticator.log().record(denial, &format!("addr={from}"), now.wall_ms);
+        authenticator.audit_failed_login(user.as_deref(), &password, trace::client());
     }
     result
 }

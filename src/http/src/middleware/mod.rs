@@ -27,7 +27,7 @@ use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
 use crate::response::ascii;
-use crate::{etag, problem};
+use crate::{audit, etag, problem};
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -79,7 +79,13 @@ impl InstrumentedRouter {
 
         let handler = async {
             match checked {
-                Err(error) => crate::problem::ApiError(error).into_response(),
+                Err(error) => {
+                    let response = problem::ApiError(error).into_response();
+                    if let Some(node) = &self.node {
+                        audit::log_unrouted(node, &request, client, &response);
+                    }
+                    response
+                }
                 Ok(()) => self.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
             }
         };

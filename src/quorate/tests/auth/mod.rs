@@ -1,6 +1,7 @@
 //! Authentication and authorisation over HTTP and RESP, and the token lifecycle in a cluster.
 
 mod acl;
+mod audit;
 mod commands;
 mod diagnostics;
 mod endpoints;

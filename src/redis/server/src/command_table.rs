@@ -14,6 +14,7 @@ use quorate_commands::planners::spec::{DataCommand, KeyPositions, Property, Spec
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::integer::parse_integer;
 
+use crate::audit;
 use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
 
 pub(crate) use server_command::{EvalVariant, ScriptSource, ServerCommand, TopicKind};
@@ -37,6 +38,8 @@ pub(crate) struct CommandEntry {
     pub(crate) writes: bool,
     /// Whether an argument may be the number of a database.
     pub(crate) names_database: bool,
+    /// Whether the command or one of its subcommands is audited. Other commands cost only a test of this.
+    pub(crate) may_be_audited: bool,
     /// Whether this is a data command that Redis flags as `fast`, or a range read. See `is_cheap_read`.
     is_cheap: bool,
 }
@@ -55,7 +58,8 @@ impl CommandEntry {
             && (spec.flags.contains(&"fast") || spec.has(Property::RangeRead));
         let names_database = matches!(kind, CommandKind::Server(ServerCommand::Select))
             || spec.has(Property::WritesOtherDatabase);
-        Self { spec, row, kind, writes: spec.writes(), names_database, is_cheap }
+        let may_be_audited = audit::may_be_audited(spec);
+        Self { spec, row, kind, writes: spec.writes(), names_database, may_be_audited, is_cheap }
     }
 }
 

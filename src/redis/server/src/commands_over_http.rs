@@ -21,6 +21,7 @@ use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
 use quorate_primitives::blocking;
+use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_telemetry::trace;
 use serde_json::{Value as Json, json};
@@ -29,7 +30,7 @@ use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, sentinel, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::{Resp, RespShared, command_table, executor, scripting};
+use crate::{Resp, RespShared, audit, command_table, executor, scripting};
 
 /// The error text for a request whose session was evicted, which is how the node frees client memory.
 const EVICTED: &str =
@@ -41,7 +42,9 @@ impl RedisCommands for Resp {
     }
 
     fn refusal(&self, commands: &JsonCommands) -> Option<String> {
-        refusal(&commands.commands, commands.is_transaction).map(|reason| format!("ERR {reason}"))
+        let reason = refusal(&commands.commands, commands.is_transaction)?;
+        audit_refusal(&self.shared, &commands.caller, &commands.commands);
+        Some(format!("ERR {reason}"))
     }
 
     fn error_of(&self, reply: &str) -> Option<Error> {
@@ -76,6 +79,14 @@ impl RedisCommands for Resp {
 
     fn publish_master_switch(&self, old_address: &str, new_address: &str) {
         sentinel::publish_switch(&self.shared, old_address, new_address);
+    }
+}
+
+/// Logs the audited commands of a request that is refused as a whole.
+fn audit_refusal(shared: &RespShared, caller: &Caller, commands: &[Frame]) {
+    if let Some(node) = shared.node() {
+        let source = node.authenticator().audit().source(Some(caller.clone()), trace::client());
+        audit::log_refused(&source, commands, DEFAULT_NAMESPACE);
     }
 }
 
@@ -153,6 +164,7 @@ fn only_configures_session(name: &str, arguments: &[Bytes]) -> bool {
 async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
     let JsonCommands { caller, mut commands, is_transaction, base64 } = request;
     if let Some(Value::Error(error)) = commands.iter().find_map(rejection) {
+        audit_refusal(&shared, &caller, &commands);
         return vec![json!({ "error": error })];
     }
     let count = commands.len();

@@ -17,6 +17,7 @@
 
 mod acl;
 mod arguments;
+mod audit;
 mod blocking;
 mod classify;
 mod client_registry;

@@ -95,6 +95,8 @@ impl WatchedKeys {
 pub(crate) struct QueuedCommands {
     /// Whether a `CACHE.INVALIDATE` is queued.
     pub(crate) has_invalidation: bool,
+    /// Whether a script is queued, or a command that may be audited.
+    pub(crate) may_be_audited: bool,
     /// The queued commands, each as its name and arguments.
     pub(crate) frames: Vec<Frame>,
     bytes: usize,

@@ -35,6 +35,7 @@ use quorate_state::map::ValuePart;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::Instant;
 
+use crate::audit::{Action, RequestAudit};
 use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
 use crate::command_table::CommandKind;
 use crate::commit_order::{Message, Publication};
@@ -43,8 +44,8 @@ use crate::large_reply::{BuildCost, cancelled};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
 use crate::server::{Call, ServerCommand};
-use crate::session::{ListenerKind, Session, WatchedKeys};
-use crate::{acl, command_table, commit_order, databases, server};
+use crate::session::{ListenerKind, QueuedCommands, Session, Watched, WatchedKeys};
+use crate::{acl, audit, command_table, commit_order, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -126,22 +127,50 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
 }
 
 pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
-    let started_ns = clock::boot_ns();
     let Some((queue, watched)) = call.session.end_transaction() else {
         return Value::err("EXEC without MULTI");
     };
+    let queued = in_context(call.context, &queue.frames);
+
+    let mut audit = queue.may_be_audited.then(|| begin_audit(call, &queued));
+    let reply = execute(call, &queue, &queued, watched, audit.as_mut()).await;
+    if let Some(audit) = audit {
+        audit.finish_transaction(&reply);
+    }
+    reply
+}
+
+fn begin_audit(call: &Call<'_>, queued: &[(Context, &Frame)]) -> RequestAudit {
+    let mut audit = RequestAudit::new(audit::source(call.node, call.session));
+    for (index, (context, frame)) in queued.iter().enumerate() {
+        if let Some(entry) = command_table::find(&frame[0])
+            && let Some(action) = Action::of(entry, frame, context.namespace)
+        {
+            audit.add_command(index, action);
+        }
+    }
+    audit
+}
+
+/// Executes the commands of an ended transaction, and returns the reply to `EXEC`.
+async fn execute(
+    call: &mut Call<'_>,
+    queue: &QueuedCommands,
+    queued: &[(Context, &Frame)],
+    watched: Watched,
+    audit: Option<&mut RequestAudit>,
+) -> Value {
+    let started_ns = clock::boot_ns();
     if queue.is_aborted {
         return Value::Error(ABORTED.to_owned());
     }
-
-    let queued = in_context(call.context, &queue.frames);
     if queue.has_new_rules
-        && let Err(error) = check_again(call, &queued)
+        && let Err(error) = check_again(call, queued)
     {
         return error;
     }
 
-    let (mut pending, commands) = match plan_all(call.node, &queued, &mut call.session.decoded_charge).await {
+    let (mut pending, commands) = match plan_all(call.node, queued, &mut call.session.decoded_charge).await {
         Ok(planned) => planned,
         Err(error) => return error,
     };
@@ -158,7 +187,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     let applied = if let Some(applied) = in_log {
         applied
     } else {
-        script::transaction(call, &queued, watched).await.map_err(as_abort).map(|replies| {
+        script::transaction(call, queued, watched, audit).await.map_err(as_abort).map(|replies| {
             for (slot, reply) in pending.iter_mut().zip(replies) {
                 if !matches!(slot, QueuedReply::Server(..)) {
                     *slot = QueuedReply::Ready(reply);

@@ -20,6 +20,7 @@ use quorate_state::map::ValuePart;
 
 use super::Executor;
 use super::run::{CommandRun, Step};
+use crate::audit::{Action, RequestAudit};
 use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
@@ -28,7 +29,7 @@ use crate::limits::{
 use crate::reply::{unknown_command, unknown_subcommand};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
-use crate::{acl, databases, pipeline_needs, redirect, server, transaction, waiting};
+use crate::{acl, audit, databases, pipeline_needs, redirect, server, transaction, waiting};
 
 /// The result of trying to add a command to a run.
 pub(super) enum Next {
@@ -73,12 +74,23 @@ impl Executor<'_> {
         entry: Option<&'static CommandEntry>,
         frame: &Frame,
     ) -> Next {
+        // An audited command begins a run. The later commands of a run may be prepared again, which would
+        // log its rejection twice.
+        let may_be_audited = entry.is_some_and(|entry| entry.may_be_audited);
+        if may_be_audited && !run.steps.is_empty() && self.action(entry, frame).is_some() {
+            return Next::End;
+        }
+
         let admitted = self.admit(entry, frame);
         let is_admitted = admitted.is_ok();
         let reply = match admitted.and_then(|entry| self.add_admitted(run, entry, frame)) {
             Ok(next) => return next,
             Err(reply) => reply,
         };
+        if may_be_audited && let Some(audit) = self.begin_audit(entry, frame) {
+            audit.finish_command(&reply);
+        }
+
         // A blocked command that is rejected at a later attempt has its reply, and must not wait again.
         self.session.blocked = None;
         if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
@@ -99,6 +111,23 @@ impl Executor<'_> {
         };
         run.push_step(entry.map(|entry| entry.row), step);
         Next::Continue
+    }
+
+    fn action(&self, entry: Option<&CommandEntry>, frame: &Frame) -> Option<Action> {
+        Action::of(entry?, frame, self.queue_context().namespace)
+    }
+
+    /// Begins the audit log's line for a command, if it is audited. A `SHUTDOWN` that is resumed after its
+    /// wait already has its line.
+    pub(super) fn begin_audit(
+        &self,
+        entry: Option<&CommandEntry>,
+        frame: &Frame,
+    ) -> Option<Box<RequestAudit>> {
+        let action = self.action(entry, frame).filter(|_| self.session.blocked.is_none())?;
+        let mut audit = RequestAudit::new(audit::source(self.node, self.session));
+        audit.add_command(0, action);
+        Some(Box::new(audit))
     }
 
     /// Checks arity, connection state, permissions and routing, without parsing the arguments.
@@ -215,8 +244,12 @@ impl Executor<'_> {
     ) -> Result<(), Value> {
         let is_commit = matches!(entry.kind, CommandKind::Server(ServerCommand::Exec))
             && self.session.queue.as_ref().is_some_and(|queue| !queue.is_aborted);
-        if is_commit {
-            self.session.end_transaction();
+        if is_commit && let Some((queue, _)) = self.session.end_transaction() {
+            audit::log_refused(
+                &audit::source(self.node, self.session),
+                &queue.frames,
+                self.context.namespace,
+            );
             run.multi_at = None;
         }
         match &self.session.batch_refusal {
@@ -269,6 +302,8 @@ impl Executor<'_> {
         }
 
         queue.push(frame)?;
+        queue.may_be_audited |=
+            entry.may_be_audited || matches!(entry.kind, CommandKind::Server(ServerCommand::Eval(_)));
         self.session.publish_queue_len();
         Ok(())
     }
@@ -308,6 +343,10 @@ impl Executor<'_> {
             && let Some(blocked) = self.session.blocked.take()
         {
             *plan.wait_mut() = blocked.remaining_wait()?;
+            // The attempt for a lock takes over the command's place in the lock's queue.
+            if let WaitPlan::Lock(..) = plan {
+                self.session.blocked = Some(blocked);
+            }
         }
 
         match planned {

@@ -54,6 +54,8 @@ impl Executor<'_> {
         if row.is_some_and(|row| may_write(&command_table::all()[row])) {
             self.session.written_groups = GroupFilter::ALL;
         }
+
+        let audit = self.begin_audit(row.map(|row| &command_table::all()[row]), frame);
         let reply = match alone {
             Alone::Server(ServerCommand::Wait) => {
                 Box::pin(server::wait::attempt(&mut self.call(&frame[1..]))).await
@@ -65,6 +67,10 @@ impl Executor<'_> {
                 Box::pin(self.execute_plan(command, mode, *plan, frame)).await
             }
         };
+        if let Some(audit) = audit {
+            audit.finish_command(reply.as_ref().unwrap_or(&Value::OK));
+        }
+
         if self.session.blocked.is_some() {
             return 0;
         }
@@ -139,7 +145,7 @@ impl Executor<'_> {
                 }
                 return Some(self.execute_on_overlay(command, &frame).await);
             }
-            Plan::Wait(plan) => return waiting::attempt(node, self.session, plan, None).await,
+            Plan::Wait(plan) => return waiting::attempt(node, self.session, plan, previous, None).await,
             Plan::Keyspace(keyspace) => {
                 return Some(keyspace::run(node, &context, self.session, keyspace).await);
             }

@@ -27,11 +27,12 @@ use super::functions::{LibraryView, ResolvedFunction};
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
 use super::thread_pool::Owner;
+use crate::audit::{RequestAudit, ScriptAudit};
 use crate::command_table::CommandKind;
 use crate::commit_order::Message;
 use crate::server::{Call, EvalVariant, ScriptSource, ServerCommand, help, subcommand_error};
 use crate::session::{ListenerKind, Watched};
-use crate::{acl, command_table};
+use crate::{acl, audit, command_table};
 
 const HELP: &[&str] = &[
     "EXISTS <sha1> [<sha1> ...]",
@@ -111,7 +112,12 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     }
     let context = call.context;
     let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);
-    let steps: Vec<_> = work.into_iter().map(|work| JobStep::new(context, work)).collect();
+    let mut steps = Vec::with_capacity(work.len());
+    for work in work {
+        let is_script = matches!(work, StepWork::Script(_));
+        let audit = is_script.then(|| ScriptAudit::new(audit::source(call.node, call.session)));
+        steps.push(JobStep { audit, ..JobStep::new(context, work) });
+    }
     let job = job(call, caller, steps);
 
     // Let the leader of the first key run the job, if possible. A client of the cluster port has already
@@ -121,7 +127,18 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     {
         return replies;
     }
-    call.shared.scripts.run_each(call.node, job).await
+
+    let job = Arc::new(job);
+    let replies = call.shared.scripts.run_each(call.node, job.clone()).await;
+    for (index, step) in job.steps.iter().enumerate() {
+        match (&step.audit, replies.get(index)) {
+            (Some(audit), Some(reply)) => audit.finish(reply),
+            // The caller submits a script without a reply again.
+            (Some(audit), None) => audit.reset(),
+            (None, _) => {}
+        }
+    }
+    replies
 }
 
 /// Executes a command that consists of other commands, in the same way as a script.
@@ -136,6 +153,7 @@ pub(crate) async fn transaction(
     call: &mut Call<'_>,
     queued: &[(Context, &Frame)],
     watched: Watched,
+    mut audit: Option<&mut RequestAudit>,
 ) -> Result<Vec<Value>, Value> {
     let deadline = Instant::now() + call.node.request_timeout();
     let mut steps = Vec::with_capacity(queued.len());
@@ -166,7 +184,10 @@ pub(crate) async fn transaction(
             // `Ready` is a step whose reply is already known. Here it is the placeholder.
             _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
         };
-        steps.push(JobStep::new(context, work));
+
+        let is_script = matches!(work, StepWork::Script(_));
+        let audit = audit.as_mut().filter(|_| is_script).map(|audit| audit.add_script(steps.len()));
+        steps.push(JobStep { audit, ..JobStep::new(context, work) });
     }
 
     let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);

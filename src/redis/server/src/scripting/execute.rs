@@ -125,6 +125,7 @@ fn execute(
 
         StepWork::Script(call) => {
             overlay.begin(actor, step.context, call.is_read_only);
+            overlay.begin_audit(step.audit.clone());
             if let Err(refusal) = overlay.admit_script(call.memory_policy()) {
                 return (overlay, Ok(refusal));
             }
@@ -133,7 +134,12 @@ fn execute(
             let time_limit = overlay.time_limit();
             let (mut overlay, result) = lua::run(call, overlay, time_limit, budget.clone());
             let result = match result {
-                Ok(reply) => Ok(reply),
+                Ok(reply) => {
+                    if let Some(audit) = &step.audit {
+                        audit.record_result(&reply);
+                    }
+                    Ok(reply)
+                }
                 Err(ScriptFailure::Limit(limit)) => Err(limit),
                 // Unlike in Redis, a script that raises an error changes nothing.
                 Err(ScriptFailure::Error(error)) => {

@@ -17,6 +17,7 @@ mod server_commands;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +47,7 @@ use tokio::time::Instant;
 
 use self::memory::MemoryCheck;
 use super::scheduler::{deadline_exceeded, panicked};
+use crate::audit::{Action, ScriptAudit};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
@@ -59,6 +61,10 @@ pub(super) use self::memory::out_of_memory;
 pub(super) use self::server_commands::Origin;
 
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
+
+fn unknown_command() -> Value {
+    Value::err(crate::reply::UNKNOWN_IN_SCRIPT)
+}
 
 fn too_large_for_node(bytes_max: usize) -> Value {
     Value::err(format_args!(
@@ -133,6 +139,8 @@ pub(super) struct Overlay {
     context: Context,
     is_read_only: bool,
     memory: MemoryCheck,
+    /// The record of the current script's audited calls, unless another node has forwarded the script.
+    audit: Option<Arc<ScriptAudit>>,
 }
 
 impl Overlay {
@@ -174,6 +182,7 @@ impl Overlay {
             context,
             is_read_only: false,
             memory: MemoryCheck::default(),
+            audit: None,
         })
     }
 
@@ -182,6 +191,14 @@ impl Overlay {
         self.actor = actor.clone();
         self.context = Context { wall_ms: self.scratch.time_ms().as_unix_time(), ..context };
         self.is_read_only = is_read_only;
+    }
+
+    /// Prepares to record the audited calls of the next script, in place of those of its previous run.
+    pub(super) fn begin_audit(&mut self, audit: Option<Arc<ScriptAudit>>) {
+        if let Some(audit) = &audit {
+            audit.reset();
+        }
+        self.audit = audit;
     }
 
     /// Refuses a script whose flags do not let it start while memory is full.
@@ -495,7 +512,23 @@ impl Overlay {
     }
 
     fn dispatch(&mut self, args: &[Bytes]) -> Result<Value, Value> {
-        let entry = self.admit(args)?;
+        let entry = command_table::find(&args[0]).ok_or_else(unknown_command)?;
+        let Some(action) = Action::of(entry, args, self.context.namespace) else {
+            return self.execute_call(entry, args);
+        };
+
+        // Only the client's node logs. No client sees this error, because that node then runs the script.
+        let Some(audit) = self.audit.clone() else {
+            return Err(self.fail(Value::err("a forwarded script cannot call an audited command")));
+        };
+        let result = self.execute_call(entry, args);
+        let (Ok(reply) | Err(reply)) = &result;
+        audit.record_call(action, reply);
+        result
+    }
+
+    fn execute_call(&mut self, entry: &'static CommandEntry, args: &[Bytes]) -> Result<Value, Value> {
+        self.admit(entry, args)?;
         match entry.kind {
             CommandKind::Data(command) => {
                 self.memory.admit_call(&self.node, entry.spec.resolve(&args[1..]).unwrap_or(entry.spec))?;
@@ -526,15 +559,12 @@ impl Overlay {
         }
     }
 
-    fn admit(&self, args: &[Bytes]) -> Result<&'static CommandEntry, Value> {
-        let entry = command_table::find(&args[0]);
-        let unknown = || Value::err(crate::reply::UNKNOWN_IN_SCRIPT);
-        let entry = entry.ok_or_else(unknown)?;
+    fn admit(&self, entry: &'static CommandEntry, args: &[Bytes]) -> Result<(), Value> {
         let resolved = match (entry.spec.resolve(&args[1..]), entry.kind) {
             (Some(resolved), _) => resolved,
             // Redis has subcommands that Quorate lacks, such as `CLUSTER RESET`, and forbids them in scripts.
             (None, CommandKind::Server(_)) => entry.spec,
-            (None, CommandKind::Data(_)) => return Err(unknown()),
+            (None, CommandKind::Data(_)) => return Err(unknown_command()),
         };
 
         if !resolved.accepts_arity(args.len()) {
@@ -558,8 +588,7 @@ impl Overlay {
             return Err(Value::err(READ_ONLY));
         }
 
-        self.guard().check_command(entry, &self.context, args)?;
-        Ok(entry)
+        self.guard().check_command(entry, &self.context, args)
     }
 
     fn guard(&self) -> acl::Guard<'_> {

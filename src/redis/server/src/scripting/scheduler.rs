@@ -40,6 +40,7 @@ use super::overlay::{Actor, Overlay};
 use super::queues::{Pushed, Queues, SharedKey, Waiting};
 use super::thread_pool::{Owner, ThreadShare, WorkerError, WorkerPool};
 use super::{execute, forward};
+use crate::audit::ScriptAudit;
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
     READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_RESULTS_BYTES_MAX,
@@ -55,6 +56,8 @@ pub(super) struct JobStep {
     pub(super) work: StepWork,
     /// The valid keys that the command names or the script call declares.
     pub(super) keys: Vec<Key>,
+    /// The record of a script's audited calls. A script that another node has forwarded has none.
+    pub(super) audit: Option<Arc<ScriptAudit>>,
 }
 
 /// The work that a step performs.
@@ -232,8 +235,7 @@ impl ScriptScheduler {
     ///
     /// Returns the replies of the first commands, at least one. If these replies are large, the remaining
     /// commands are not executed, and the caller submits them again.
-    pub(super) async fn run_each(self: &Arc<Self>, node: &ClusterNode, job: ScriptJob) -> Vec<Value> {
-        let job = Arc::new(job);
+    pub(super) async fn run_each(self: &Arc<Self>, node: &ClusterNode, job: Arc<ScriptJob>) -> Vec<Value> {
         let error = match self.run(node, job.clone()).await {
             Ok(replies) => return replies,
             Err(error) => error,
@@ -613,7 +615,7 @@ impl JobStep {
                 command_table::keys(&command.spec, &args).filter_map(key).collect()
             }
         };
-        Self { context, work, keys }
+        Self { context, work, keys, audit: None }
     }
 
     /// Returns whether the step neither writes nor publishes.

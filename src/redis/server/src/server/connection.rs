@@ -92,6 +92,7 @@ fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<
     if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {
         let denial = Denial::new("auth", "toplevel", b"AUTH", user.unwrap_or(DEFAULT_USER.as_bytes()));
         authenticator.log().record(denial, &client.info_line(), wall_ms);
+        authenticator.audit_failed_login(user, password, Some(client.addr));
     }
     let caller = result.map_err(|denied| acl::denied_reply(&denied))?;
     if user.is_none() && caller.accepts_any_password() {

@@ -4,13 +4,14 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{Stderr, Write as _};
 use std::sync::LazyLock;
 
+use quorate_auth::audit;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
 use quorate_config::log_filter::{self, LogFilterError};
 use quorate_config::settings::{LogFormat, Settings};
 use tokio::runtime::Handle;
 use tracing::Level;
-use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::filter::{FilterExt as _, LevelFilter, ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
@@ -44,9 +45,10 @@ impl SpanExporter {
 /// exporter at the end.
 pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<SpanExporter>, Failure> {
     let filter = parse(&settings.log).map_err(|error| Failure::usage("Invalid --log", error.to_string()))?;
+    let audit = audit_filter(&filter);
     let (filter, handle) = reload::Layer::new(filter);
     let (exporter, spans) = export(settings, runtime)?.unzip();
-    let lines = lines(settings.log_format).with_filter(filter).boxed();
+    let lines = lines(settings.log_format).with_filter(filter.or(audit)).boxed();
     let sinks: Vec<Sink> = spans.into_iter().chain([lines]).collect();
     tracing_subscriber::registry().with(sinks).init();
     log_filter::register(&settings.log, move |text| {
@@ -97,6 +99,13 @@ fn parse(filter: &str) -> Result<Targets, LogFilterError> {
     Ok(targets.with_target(OPENRAFT, Level::ERROR))
 }
 
+/// Returns the filter for the audit log, which applies beside the reloadable one, so that a client cannot
+/// silence it. Only a configured filter that names the audit log's target can disable it.
+fn audit_filter(configured: &Targets) -> Targets {
+    let named = configured.iter().find(|(target, _)| *target == audit::TARGET);
+    Targets::new().with_target(audit::TARGET, named.map_or(LevelFilter::INFO, |(_, level)| level))
+}
+
 fn lines(format: LogFormat) -> Sink {
     let colour = output::on_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     let lines = fmt::layer().with_writer(|| &*STDERR);
@@ -118,6 +127,13 @@ mod tests {
         assert!(logs("info,openraft=debug", Level::DEBUG));
         assert!(logs(&format!("info,{module}=debug"), Level::DEBUG));
         assert!(!logs("off", Level::ERROR));
+    }
+
+    #[test]
+    fn audit_log_is_enabled_unless_the_configured_filter_names_it() {
+        let logs = |filter| audit_filter(&parse(filter).unwrap()).would_enable(audit::TARGET, &Level::INFO);
+        assert!(logs("off") && logs("warn,quorate=error"));
+        assert!(!logs("info,quorate::audit=off"));
     }
 
     #[test]

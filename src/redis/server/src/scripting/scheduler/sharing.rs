@@ -70,7 +70,7 @@ impl Class {
     fn of(node: &ClusterNode, job: &ScriptJob) -> Option<Self> {
         // Only a job of a single script joins. The scripts of a pipeline already share an overlay and a
         // commit among themselves.
-        let [JobStep { work: StepWork::Script(_), context, keys }] = &job.steps[..] else { return None };
+        let [JobStep { work: StepWork::Script(_), context, keys, .. }] = &job.steps[..] else { return None };
         if job.is_transaction || node.spans_groups(keys) || has_rate_limit(node, context.namespace) {
             return None;
         }
