@@ -36,6 +36,12 @@ pub fn has_records(namespace: NamespaceId) -> bool {
 /// The prefix of every lock's key. Other keys may have it too.
 pub const LOCK_PREFIX: &[u8] = b"lock:";
 
+/// Returns `false` if these bytes certainly contain no key of a lock. For encoded commands, this is much
+/// faster than decoding them.
+pub fn may_contain_lock(encoded: &[u8]) -> bool {
+    memchr::memmem::find(encoded, LOCK_PREFIX).is_some()
+}
+
 /// The length of the namespace ID with which a stored key begins.
 pub const NAMESPACE_BYTES: usize = size_of::<NamespaceId>();
 

@@ -26,6 +26,7 @@ use crate::group_time::GroupClock;
 use crate::log_floor::LogFloor;
 use crate::watch::blocked_keys::BlockedKeyTable;
 use crate::watch::keyspace_events::KeyEventFeed;
+use crate::watch::lock_queues::LockQueues;
 use crate::watch::{ChangeBuffer, ChangePosition};
 use crate::{GroupDeps, KeyStats};
 
@@ -42,6 +43,7 @@ pub(crate) struct AppliedState {
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeyTable,
+    pub(crate) lock_queues: LockQueues,
     /// The latest consistency checks, which compare the maps of all replicas.
     pub(crate) checks: Checks,
     pub(crate) commit_demand: CommitDemand,
@@ -85,6 +87,7 @@ impl AppliedState {
             evictor: Evictor::default(),
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeyTable::default(),
+            lock_queues: LockQueues::default(),
             checks: Checks::default(),
             commit_demand: CommitDemand::default(),
             copy_gate: deps.copy_gate.clone(),
@@ -174,6 +177,7 @@ impl ApplyObserver for AppliedState {
         self.map_bytes.store(map.bytes(), Ordering::Relaxed);
         self.evictor.check_quotas(map);
         self.blocked_keys.on_applied();
+        self.lock_queues.on_applied();
         self.update_expiry_time(map);
         self.content_changed.notify_one();
         if self.role_entry.lock().is_none_or(|entry| entry.leader_id != log_id.leader_id) {

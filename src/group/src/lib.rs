@@ -113,6 +113,7 @@ pub use snapshot::throttle::SnapshotThrottle;
 pub use status::ReplicaStatus;
 pub use watch::blocked_keys::WaitingTime;
 pub use watch::keyspace_events::{EntryEvents, KeyEventFeed};
+pub use watch::lock_queues::{LockQueues, LockRequest, NoPlace, QueuedWait};
 pub use watch::ownership::SlotOwnership;
 pub use watch::{ChangeNotifier, ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
 

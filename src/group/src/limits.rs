@@ -72,6 +72,14 @@ pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Up to this many clients that are blocked on a key are woken one at a time, so they receive its elements in
 /// order.
 pub const WAKEUPS_IN_ORDER_MAX: usize = 8;
+/// The most places in the lock queues of one group. Further waiters wait without an order.
+pub const LOCK_PLACES_MAX: usize = 4096;
+/// How long a place in a lock's queue lasts while none of its requests is waiting.
+pub const LOCK_PLACE_KEPT: Duration = Duration::from_secs(2);
+/// How long a free lock is reserved for its waiters in total. After that, any request may acquire it.
+pub const LOCK_RESERVATION_MAX: Duration = Duration::from_secs(2);
+/// How often a replica with lock queues removes their expired places, and checks that it still leads.
+pub const LOCK_QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An access frequency table sized for at most this many keys is never shrunk.
 pub const FREQUENCY_KEYS_MIN: usize = 4096;
 /// A group tracks access frequencies while its free capacity is less than its quota divided by this number.

@@ -66,7 +66,8 @@ pub use features::blocked_keys::BlockedKeys;
 pub use features::fill_leases::{FillAttempt, FillLease, FillLeases, FillOptions, FillToken};
 pub use features::idempotent_batch::IdempotentBatch;
 pub use features::import::ImportCounts;
-pub use features::locks::{LockInfo, LockResult, LockWaiter, Locks, lock_key, was_released};
+pub use features::lock_queues::QueuedRequest;
+pub use features::locks::{LockInfo, LockResult, LockWait, LockWaiter, Locks, lock_key, was_released};
 pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use features::mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,

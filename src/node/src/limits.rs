@@ -69,9 +69,12 @@ pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
 /// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls
 /// behind.
 pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a leader waits for an element on behalf of another node's blocked client. That node then
+/// How long a leader waits for an element or a lock on behalf of a blocked client. The client's node then
 /// repeats its request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
+/// The pause between the attempts of a request that has no place in a lock's queue, while the lock is
+/// reserved for those that have one.
+pub const RESERVED_LOCK_PAUSE: Duration = Duration::from_millis(100);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the
 /// wait.
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);

@@ -11,6 +11,7 @@ use tokio::task::coop::unconstrained;
 use tracing::{Instrument as _, Span};
 
 use crate::deadline::deadline_in;
+use crate::features::lock_queues;
 use crate::reads::shared_reads;
 use crate::{Node, rpc};
 
@@ -97,6 +98,10 @@ impl Node {
                     node.blocked_keys().serve(request).await;
                     responder.send(Bytes::new());
                 });
+            }
+            rpc::LOCK_QUEUE => {
+                let message = wire::decode(body, Decoder::value)?;
+                lock_queues::serve(&self.inner.requests.router, message, responder);
             }
 
             other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),

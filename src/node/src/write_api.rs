@@ -12,7 +12,7 @@ use quorate_api::error::{Error, ErrorKind, Outcome, Result};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{
-    Command, Guarded, IdempotencyRecord, IdempotentRequest, RecordTerms, Rejection, Reply,
+    Command, Guarded, IdempotencyRecord, IdempotentRequest, RecordTerms, Rejection, Reply, Written,
 };
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::AccessKind;
@@ -158,7 +158,10 @@ impl Node {
         let mut has_refusal = false;
         let mut remembered_time = None;
         for (write, result) in writes.iter().zip(&mut *results) {
-            let Command::Guarded(guarded) = write else { continue };
+            let Command::Guarded(guarded) = write else {
+                self.count_acquisition(slice::from_ref(write), result);
+                continue;
+            };
             match result {
                 Err(_) => has_refusal = true,
                 Ok(WriteOk { reply: Reply::Rejected(Rejection::RequestExpired { remembered }), .. }) => {
@@ -168,6 +171,7 @@ impl Node {
                     if let Err(error) = unwrap_result(guarded, written) {
                         *result = Err(error);
                     }
+                    self.count_acquisition(&guarded.branch.then, result);
                 }
             }
         }
@@ -181,6 +185,16 @@ impl Node {
         // corrected before the response reports it, so that the client's next request succeeds.
         if let Some(remembered) = remembered_time {
             let _ = Box::pin(timeout_at(deadline, self.inner.cluster_clock.advance_to(remembered))).await;
+        }
+    }
+
+    /// Counts a write in the metrics of locks if it has given a lock a new owner.
+    #[inline]
+    fn count_acquisition(&self, commands: &[Command], result: &Result<WriteOk>) {
+        if let [Command::AcquireLock(_)] = commands
+            && let Ok(WriteOk { reply: Reply::Written(Written { created: true, .. }), .. }) = result
+        {
+            self.inner.requests.operations.lock_acquired();
         }
     }
 

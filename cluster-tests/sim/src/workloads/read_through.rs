@@ -261,7 +261,7 @@ async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shar
 async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
     let Ok(lock) = lock_key(NAMESPACE, b"job") else { return };
     let ttl_ms = LEASE_MS;
-    let acquire = AcquireLock { key: lock.clone(), owner: owner.to_string(), ttl_ms };
+    let acquire = AcquireLock::new(lock.clone(), owner.to_string(), ttl_ms);
     let taken = node.locks().try_acquire(acquire, Instant::now() + REQUEST_TIMEOUT).await;
     let Ok(LockResult::Acquired(grant)) = taken else { return };
     sleep(duration).await;

@@ -226,6 +226,10 @@ catalogue! {
         "an idempotent request that is refused because of the data gets no record, so a later copy is applied",
     89 AcceptExpiredCopy "accept-expired-copy"
         "a group applies a copy of an idempotent request although its record may have expired",
+    90 UnstoredReservedRefusal "unstored-reserved-refusal"
+        "the refusal of a lock that is free but reserved gets no record, so a later copy acquires the lock",
+    91 ReserveForEachWaiter "reserve-for-each-waiter"
+        "the reservation of a free lock starts again for each waiter, so the delays of paused waiters add up",
 }
 
 impl Mutant {

@@ -137,8 +137,9 @@ pub(crate) fn on_lock() -> impl Strategy<Value = Command> {
     let owner = || prop::sample::select(vec!["a".to_owned(), "b".to_owned()]);
     let condition = Condition::None;
     prop_oneof![
-        4 => (owner(), ttl_ms())
-            .prop_map(move |(owner, ttl_ms)| Command::AcquireLock(AcquireLock { key: key(), owner, ttl_ms })),
+        4 => (owner(), ttl_ms(), prop::bool::weighted(0.2)).prop_map(move |(owner, ttl_ms, is_reserved)| {
+            Command::AcquireLock(AcquireLock { is_reserved, ..AcquireLock::new(key(), owner, ttl_ms) })
+        }),
         1 => owner().prop_map(move |owner| Command::ReleaseLock(ReleaseLock { key: key(), owner })),
         1 => ttl_ms().prop_map(move |ttl_ms| Command::Touch(Touch { key: key(), ttl_ms, condition })),
         1 => Just(Command::Persist(Persist { key: key(), condition })),

@@ -223,7 +223,7 @@ mod tests {
 
     /// Acquires the key's fill lease, which is the right to load its value, and returns the lease's token.
     fn lease(map: &mut TtlMap) -> u64 {
-        let acquire = AcquireLock { key: key().fill_lease(), owner: String::new(), ttl_ms: 100 };
+        let acquire = AcquireLock::new(key().fill_lease(), String::new(), 100);
         let Reply::Written(written) = apply(map, Command::AcquireLock(acquire)) else { panic!("it is free") };
         written.version
     }

@@ -7,6 +7,7 @@
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,7 @@ use crate::map::{KeyLocation, RequestKind, TtlMap};
 /// - [`Rejection::IdempotencyKeyReused`], [`Rejection::RequestExpired`], or a
 ///   [transient](Rejection::is_transient) rejection. Nothing has changed.
 /// - A [`Reply::Branched`] that has changed nothing, because all commands were rejected transiently, or
-///   because the client [waits for a lock](IdempotentRequest::waits_for_lock).
+///   because the client [waits for a lock](super::AcquireLock::waits).
 /// - A [`Reply::Branched`] that is too large to be stored. Later copies get [`Rejection::ResultNotStored`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guarded {
@@ -130,11 +131,13 @@ impl Guarded {
 }
 
 /// Returns whether the client's request ends with this result, so that it must be stored.
-fn is_final(request: &IdempotentRequest, result: &Reply) -> bool {
+fn is_final(branch: &Branch, result: &Reply) -> bool {
+    let waits_for_lock = matches!(&branch.then[..], [Command::AcquireLock(lock)] if lock.waits);
     let is_transient = |reply: &Reply| match reply {
         Reply::Rejected(rejection) => rejection.is_transient(),
-        // `AcquireLock` replies with `Found` if another owner has the lock.
-        Reply::Found(_) => request.waits_for_lock,
+        // `AcquireLock` replies with `Found` if it does not get the lock.
+        Reply::Found(None) if mutant!(UnstoredReservedRefusal) => true,
+        Reply::Found(_) => waits_for_lock,
         _ => false,
     };
     match result {
@@ -160,7 +163,7 @@ impl ReplicatedCommand for Guarded {
 
         let admission = request.admit(self.kind(map), map)?;
         let result = self.execute(map).unwrap_or_else(Reply::Rejected);
-        if !is_final(request, &result) {
+        if !is_final(&self.branch, &result) {
             return Ok(result);
         }
 

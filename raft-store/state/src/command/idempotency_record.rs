@@ -36,10 +36,6 @@ pub struct IdempotentRequest {
     /// In a batch, the key of the record of the previous operation on the same key. This request runs only if
     /// that record exists. Otherwise another copy of the batch could execute that operation after this one.
     pub follows: Option<Key>,
-    /// Whether the client's node tries again if the request finds a distributed lock taken. That result is
-    /// then not stored, so that the next attempt can still succeed. The node clears this flag for its last
-    /// attempt.
-    pub waits_for_lock: bool,
     /// The limits of the record, which the node sets whenever it sends the request to its group.
     pub terms: RecordTerms,
 }
@@ -131,10 +127,10 @@ pub(super) struct RecordAdmission {
 }
 
 impl IdempotentRequest {
-    /// Creates a request on its own, outside a batch and without a wait.
+    /// Creates a request on its own, outside a batch.
     pub fn new(record_key: Key, digest: [u8; 16], valid_until: Option<ClusterTime>) -> Self {
         let terms = RecordTerms::default();
-        Self { record_key, digest, valid_until, follows: None, waits_for_lock: false, terms }
+        Self { record_key, digest, valid_until, follows: None, terms }
     }
 
     /// Returns the reply to this request, given the value that is stored under its record's key. If the

@@ -84,7 +84,8 @@ fn ttl_above_maximum(ttl_ms: u64, max_ms: u64) -> Rejection {
 }
 
 /// Acquire a free lock, or restart its TTL for its current owner. The reply is [`Reply::Written`] with the
-/// lock's value. If another owner has the lock, the reply is [`Reply::Found`].
+/// lock's value. If another owner has the lock, the reply is [`Reply::Found`] with its entry, and if the lock
+/// is [reserved](Self::is_reserved), without one.
 ///
 /// The owner relies on the TTL that it has requested, so the lock gets exactly that TTL. A TTL above the
 /// namespace's maximum is rejected with [`Rejection::InvalidArgument`], and an existing lock stays as it is.
@@ -96,13 +97,45 @@ pub struct AcquireLock {
     pub owner: String,
     /// The time to live from now on, in milliseconds of group time.
     pub ttl_ms: u64,
+    /// Whether the client's node waits and tries again if this attempt does not get the lock. That result is
+    /// then not stored for an idempotency key. The node clears this flag for its last attempt.
+    pub waits: bool,
+    /// Whether the lock is reserved for another waiter, so that this command must not acquire it even if it
+    /// is free. The leader sets this from the lock's queue, which is in its memory only.
+    pub is_reserved: bool,
+}
+
+impl AcquireLock {
+    /// Creates an attempt that does not wait.
+    pub fn new(key: Key, owner: String, ttl_ms: u64) -> Self {
+        Self { key, owner, ttl_ms, waits: false, is_reserved: false }
+    }
+
+    /// Checks the TTL against the namespace's maximum.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidArgument`] if it is longer.
+    pub fn check_ttl(&self, map: &TtlMap) -> Result<(), Rejection> {
+        match map.keyspace.ttl_max_ms(KeyLocation::of(&self.key)) {
+            Some(max_ms) if self.ttl_ms > max_ms => Err(ttl_above_maximum(self.ttl_ms, max_ms)),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl TtlMap {
+    /// Returns the owner of the lock with this key, or `None` if it is free.
+    ///
+    /// # Errors
+    /// If the group does not own the key's slot, or the key contains something other than a lock.
+    pub fn lock_owner(&self, lock: &Key) -> Result<Option<String>, Rejection> {
+        let found = self.admit_string(KeyLocation::of(lock), Condition::None)?;
+        found.map(|found| Ok(LockValue::of(&found)?.owner)).transpose()
+    }
+
     /// Returns whether `owner` has the lock with this key.
     pub(super) fn is_lock_owner(&self, lock: &Key, owner: &str) -> bool {
-        let Ok(Some(found)) = self.admit_string(KeyLocation::of(lock), Condition::None) else { return false };
-        LockValue::of(&found).is_ok_and(|current| current.owner == owner)
+        self.lock_owner(lock).is_ok_and(|current| current.as_deref() == Some(owner))
     }
 }
 
@@ -125,16 +158,14 @@ impl ReplicatedCommand for AcquireLock {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = KeyLocation::of(&self.key);
-        let found = map.admit_string(at, Condition::None)?;
+        let found = map.admit_string(KeyLocation::of(&self.key), Condition::None)?;
 
         // The TTL is checked before the owner, so that no client waits for a lock that it cannot get.
-        if let Some(max_ms) = map.keyspace.ttl_max_ms(at).filter(|max_ms| self.ttl_ms > *max_ms) {
-            return Err(ttl_above_maximum(self.ttl_ms, max_ms));
-        }
+        self.check_ttl(map)?;
 
         let key = self.key.clone();
         let (command, value) = match found {
+            None if self.is_reserved => return Ok(Reply::Found(None)),
             None => {
                 // The fencing token is the version that this write gets. The versions of a slot only grow,
                 // even if it migrates, so the token is higher than that of every earlier owner.
@@ -222,7 +253,7 @@ mod tests {
     }
 
     fn acquire(owner: &str) -> Command {
-        Command::AcquireLock(AcquireLock { key: key(), owner: owner.to_owned(), ttl_ms: 100 })
+        Command::AcquireLock(AcquireLock::new(key(), owner.to_owned(), 100))
     }
 
     fn release(owner: &str) -> Command {
@@ -255,6 +286,17 @@ mod tests {
         assert!(matches!(apply(&mut map, 151, release("b")), Reply::Deleted { deleted: true, .. }));
         let third = fence(&mut map, 151, "b").unwrap();
         assert!(first < second && second < third, "{first}, {second}, {third}");
+    }
+
+    #[test]
+    fn reserved_lock_is_not_acquired_but_can_be_renewed() {
+        let mut map = TtlMap::owning_all();
+        let reserved = AcquireLock { is_reserved: true, ..AcquireLock::new(key(), "a".to_owned(), 100) };
+        assert_eq!(apply(&mut map, 1, Command::AcquireLock(reserved.clone())), Reply::Found(None));
+        assert_eq!(map.lock_owner(&key()), Ok(None));
+
+        fence(&mut map, 1, "a");
+        assert!(matches!(apply(&mut map, 2, Command::AcquireLock(reserved)), Reply::Written(_)));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Fence, LockInfo, LockResult, Read, Write, WriteOk, lock_key};
+use quorate_node::{Fence, LockInfo, LockResult, LockWait, Read, Write, WriteOk, lock_key};
 use quorate_primitives::key::Key;
 use quorate_state::command::{
     AcquireLock, Append, Command, Condition, Content, Rejection, ReleaseLock, Reply,
@@ -37,8 +37,8 @@ struct Work {
 }
 
 async fn acquire(node: &ClusterNode, lock: &Key, owner: &str, ttl_ms: u64) -> Result<LockResult> {
-    let command = Command::AcquireLock(AcquireLock { key: lock.clone(), owner: owner.to_owned(), ttl_ms });
-    LockResult::of(node.locks().acquire(command.into(), within(LONG), within(LONG)).await?)
+    let command = Command::AcquireLock(AcquireLock::new(lock.clone(), owner.to_owned(), ttl_ms));
+    LockResult::of(node.locks().acquire(command.into(), LockWait::until(within(LONG)), within(LONG)).await?)
 }
 
 async fn release(node: &ClusterNode, lock: &Key, owner: &str) -> Result<WriteOk> {

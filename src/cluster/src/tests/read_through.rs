@@ -128,7 +128,7 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
 
     // Node 3 takes the key's fill lease, the exclusive right to fetch it, for an hour.
     let key = Key::new(namespace, b"a").unwrap().fill_lease();
-    let lease = AcquireLock { key, owner: "3".to_owned(), ttl_ms: 3_600_000 };
+    let lease = AcquireLock::new(key, "3".to_owned(), 3_600_000);
     cluster.at(3).locks().try_acquire(lease, within(LONG)).await.unwrap();
     cluster.stop(3).await;
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));

@@ -220,7 +220,7 @@ mod tests {
 
         // A fill lease is a client's right to fetch a missing key from its origin. It is stored as a key.
         let key = Key::new(0, b"k").unwrap().fill_lease();
-        let lease = Command::AcquireLock(AcquireLock { key, owner: String::new(), ttl_ms: 3_600_000 });
+        let lease = Command::AcquireLock(AcquireLock::new(key, String::new(), 3_600_000));
         map.apply(&packed(&[invalidate(0..5), lease, invalidate(5..7)])).unwrap();
         map.apply(&packed_at(10 * OLD_FILL_LEASE_MS, &[invalidate(7..8)])).unwrap();
 

@@ -8,6 +8,7 @@
 
 pub(crate) mod blocked_keys;
 pub(crate) mod keyspace_events;
+pub(crate) mod lock_queues;
 pub(crate) mod ownership;
 
 use std::collections::VecDeque;

@@ -13,7 +13,7 @@ use quorate_api::error::ErrorKind::{
 };
 use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
-use quorate_node::{Fence, LockInfo, LockResult, Write, lock_key, was_released};
+use quorate_node::{Fence, LockInfo, LockResult, LockWait, Write, lock_key, was_released};
 use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{AcquireLock, Command, ReleaseLock};
 use serde::{Deserialize, Serialize};
@@ -22,11 +22,11 @@ use tokio::time::Instant;
 use crate::AppState;
 use crate::extract::{DataRequest, JsonBody, segment};
 use crate::idempotency::{Idempotency, marked};
-use crate::problem::{ApiError, ApiResult, bad_request};
+use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, json};
 use crate::route::RouteAccess::Keys;
-use crate::route::parameters::{OWNER, WAIT};
+use crate::route::parameters::{KEEP_PLACE, OWNER, WAIT};
 use crate::route::{HttpRoute, Input};
 use crate::write_request::non_null;
 
@@ -95,7 +95,7 @@ impl FromRequestParts<AppState> for LockRequest {
             Method::DELETE => ("lock.release", KeyAccess::WRITE),
             _ => ("get", KeyAccess::READ),
         };
-        caller.check_key(command, access, &key)?;
+        caller.check_key(command, access, &key).map_err(in_namespace(&namespace))?;
         Ok(Self { target: NamespacedKey { namespace, key }, name, query, deadline })
     }
 }
@@ -130,9 +130,10 @@ pub(super) fn routes() -> Vec<HttpRoute> {
             .named("takeLock", "Acquire or renew a lock")
             .details(
                 "The fencing token is greater than those of all previous owners. A write with \
-                 `X-Quorate-Fence` succeeds only while the lock is held with that token.",
+                 `X-Quorate-Fence` succeeds only while the lock is held with that token. Requests with \
+                 `wait` get the lock in the order of their arrival.",
             )
-            .params(&[&WAIT])
+            .params(&[&WAIT, &KEEP_PLACE])
             .example(r#"{"owner": "worker-1", "ttl_ms": 10000}"#)
             .returns::<LockView>("The lock was acquired or renewed")
             .errors(&[Locked, StaleFence, QuotaExceeded, DiskFull]),
@@ -167,17 +168,25 @@ async fn put(
     // A renewal names its fencing token, and never waits.
     let key = request.target.key.clone();
     let wait = if fence.is_some() { Duration::ZERO } else { wait };
+    let keeps_place = request.query.flag("keep_place")? && fence.is_none();
     let fence = fence.map(|number| Fence { lock: key.clone(), number });
-    let write = request.write(&Command::AcquireLock(AcquireLock { key, owner, ttl_ms }), fence, idempotency);
+    let write =
+        request.write(&Command::AcquireLock(AcquireLock::new(key, owner, ttl_ms)), fence, idempotency);
 
     // The time spent waiting for the lock does not count towards the request timeout.
-    let written = app.node.locks().acquire(write, Instant::now() + wait, request.deadline + wait).await?;
+    let deadline = request.deadline + wait;
+    let wait = LockWait { until: Instant::now() + wait, keeps_place };
+    let written = app.node.locks().acquire(write, wait, deadline).await?;
 
     let is_stored = written.is_stored;
     let response = match LockResult::of(written) {
         Ok(LockResult::Acquired(lock)) => request.respond(lock),
         Ok(LockResult::Busy(LockInfo { owner, expires_in_ms, .. })) => {
             let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
+            Err(Error::not_applied(Locked, detail).into())
+        }
+        Ok(LockResult::Reserved) => {
+            let detail = "the lock is free, but reserved for an earlier waiter; add ?wait= to queue for it";
             Err(Error::not_applied(Locked, detail).into())
         }
         Err(error) => Err(error.into()),

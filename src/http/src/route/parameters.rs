@@ -129,6 +129,11 @@ pub(crate) const GONE: Parameter = query("gone", "Only return the states of keys
 pub(crate) const PARTS: Parameter = query("parts", "Stream the state of a single key in parts", FLAG);
 pub(crate) const REPLACE: Parameter = query("replace", "Overwrite existing keys", FLAG);
 pub(crate) const ORIGIN: Parameter = query("from", "The id of the source cluster", ANY_TEXT);
+pub(crate) const KEEP_PLACE: Parameter = query(
+    "keep_place",
+    "After a 423, keep the owner's place in the lock's queue for two seconds, for its next request",
+    FLAG,
+);
 pub(crate) const OWNER: Parameter =
     Parameter { is_required: true, ..query("owner", "The owner that releases the lock", NAME) };
 pub(crate) const FENCE: Parameter = header(

@@ -142,7 +142,7 @@ impl BlockedKeys {
         tokio::select! {
             biased;
             () = cancelled.notified() => {}
-            () = self.await_disconnect(wait.0) => {}
+            () = self.requests.router.await_disconnect(wait.0) => {}
             () = replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }) => {}
             () = sleep(REMOTE_BLOCK_MAX) => {}
         }
@@ -167,19 +167,6 @@ impl BlockedKeys {
         }
         sleep(WAIT_CANCELLATION_KEPT).await;
         self.peer_waits.lock().remove(&wait);
-    }
-
-    /// Waits until a node is disconnected or has stopped responding.
-    async fn await_disconnect(&self, node: NodeId) {
-        let mut health = self.storage.transport.watch_health();
-
-        // Only later changes of health count, because the node's request has just arrived.
-        health.mark_unchanged();
-        while health.changed().await.is_ok() {
-            if self.requests.router.is_unresponsive(node) || !self.storage.transport.reaches(node) {
-                return;
-            }
-        }
     }
 }
 

@@ -209,8 +209,7 @@ impl FillLeases<'_> {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
-        let lease =
-            AcquireLock { key: key.fill_lease(), owner: owner.to_owned(), ttl_ms: ttl.as_millis() as u64 };
+        let lease = AcquireLock::new(key.fill_lease(), owner.to_owned(), ttl.as_millis() as u64);
         // The leases of all clients have the same empty owner name. Without the second condition, clients
         // would therefore renew each other's lease.
         let watched = vec![(key.clone(), found.unchanged()), (key.fill_lease(), Condition::Absent)];

@@ -4,23 +4,26 @@
 //! a fencing token greater than all earlier ones. An owner that pauses for longer than the TTL may not know
 //! that it has lost the lock, but its writes carry the token and are checked against the lock atomically
 //! ([`Write::fence`]), so late writes are rejected. (M. Kleppmann, "How to do distributed locking", 2016.)
+//!
+//! Waiters get a lock in the order of their arrival; see [`lock_queues`](super::lock_queues).
 
 use std::fmt;
 use std::time::Duration;
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
+use quorate_group::NoPlace;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{AcquireLock, Command, LockValue, Reply};
 use quorate_state::map::ValuePart;
 use quorate_telemetry::trace;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::errors::{no_key, nothing_written, rejection_error};
-use crate::limits::WATCH_PROGRESS_DEFAULT;
-use crate::{Node, Read, ReadOk, WatchSpec, Watcher, Write, WriteOk};
+use crate::limits::{REMOTE_BLOCK_MAX, RESERVED_LOCK_PAUSE, ROUTE_PAUSE, WATCH_PROGRESS_DEFAULT};
+use crate::{Node, QueuedRequest, Read, ReadOk, WatchSpec, Watcher, Write, WriteOk};
 
 /// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,9 +43,29 @@ pub enum LockResult {
     Acquired(LockInfo),
     /// Another owner has the lock.
     Busy(LockInfo),
+    /// The lock is reserved for an earlier waiter. An attempt that [waits](AcquireLock::waits) may also get
+    /// this result instead of [`Self::Busy`].
+    Reserved,
 }
 
-/// The state of a wait for a lock or a fill lease. See [`Locks::await_release`].
+/// How a request waits for a lock that it cannot get at once.
+#[derive(Debug, Clone, Copy)]
+pub struct LockWait {
+    /// When the request makes its last attempt.
+    pub until: Instant,
+    /// Whether the owner's place in the lock's queue is kept for its next request, if that attempt fails too.
+    pub keeps_place: bool,
+}
+
+impl LockWait {
+    /// Returns a wait whose place ends with it.
+    pub fn until(until: Instant) -> Self {
+        Self { until, keeps_place: false }
+    }
+}
+
+/// The state of a wait without an order, for a fill lease or for a lock whose queue is full. See
+/// [`Locks::await_release`].
 pub struct LockWaiter {
     key: Key,
     /// The lock as the last attempt to acquire it has found it.
@@ -79,32 +102,81 @@ pub struct Locks<'a> {
 
 impl Locks<'_> {
     /// Acquires a lock, or extends it for its current owner, and returns the result of the last attempt.
-    /// [`LockResult::of`] interprets it. `write` must have an [`AcquireLock`] command. While another owner
-    /// has the lock, the attempts continue until `wait_until`.
+    /// [`LockResult::of`] interprets it. `write` must have an [`AcquireLock`] command. While the lock has
+    /// another owner or is reserved, the request waits in the lock's queue.
     ///
     /// With an idempotency key, only the result with which the wait ends is stored, because a stored "busy"
     /// would make each further attempt fail.
     ///
     /// # Errors
     /// As for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
-    pub async fn acquire(&self, mut write: Write, wait_until: Instant, deadline: Instant) -> Result<WriteOk> {
-        let key = write.command.key().cloned().ok_or_else(no_key)?;
+    pub async fn acquire(&self, mut write: Write, wait: LockWait, deadline: Instant) -> Result<WriteOk> {
+        let mut queued: Option<QueuedRequest> = None;
 
         loop {
-            let waits = Instant::now() < wait_until;
-            if let Some(request) = &mut write.idempotency {
-                request.waits_for_lock = waits;
+            // A request can keep a place only if it has taken one, however short its wait is.
+            let waits = Instant::now() < wait.until || wait.keeps_place && queued.is_none();
+            let Command::AcquireLock(acquire) = &mut write.command else { return Err(no_key()) };
+            acquire.waits = waits;
+
+            let written = self.node.write(write.clone(), deadline).await;
+            let is_stored = written.as_ref().is_ok_and(|written| written.is_stored);
+            let Command::AcquireLock(acquire) = &write.command else { return Err(no_key()) };
+
+            match written.clone().and_then(LockResult::of) {
+                Ok(LockResult::Acquired(_)) => return written,
+                Ok(_) if waits && !is_stored => {}
+                Ok(_) => {
+                    if let Some(queued) = &mut queued {
+                        queued.keeps_place = wait.keeps_place;
+                    }
+                    return written;
+                }
+                // An earlier call may have kept a place. It must not delay the other waiters, because this
+                // owner cannot use it.
+                Err(_) => {
+                    drop(queued.or_else(|| waits.then(|| self.queued_request(acquire))));
+                    return written;
+                }
             }
 
-            let written = self.node.write(write.clone(), deadline).await?;
-            let current = match LockResult::of(written.clone()) {
-                Ok(LockResult::Busy(current)) if waits && !written.is_stored => current,
-                _ => return Ok(written),
-            };
-
-            let mut waiter = self.waiter(&key, current);
-            block_until(wait_until, self.await_release(&mut waiter, deadline)).await?;
+            let queued = queued.get_or_insert_with(|| self.queued_request(acquire));
+            if Instant::now() < wait.until {
+                block_until(wait.until, Box::pin(self.await_chance(queued, deadline))).await?;
+            } else if wait.keeps_place {
+                // A wait that is cancelled at once would not even be sent to the leader.
+                let _ = Box::pin(queued.wait(&self.node.inner.requests.router, Duration::ZERO)).await;
+            }
         }
+    }
+
+    /// Prepares a request to wait in its lock's queue, after an attempt has failed.
+    pub fn queued_request(&self, acquire: &AcquireLock) -> QueuedRequest {
+        QueuedRequest::new(&self.node.inner.requests.router, acquire)
+    }
+
+    /// Waits until another attempt is worthwhile. The wait acquires nothing, and the caller can cancel and
+    /// resume it at any time.
+    ///
+    /// # Errors
+    /// As for [`Self::await_release`].
+    pub async fn await_chance(&self, queued: &QueuedRequest, deadline: Instant) -> Result<()> {
+        // The wait is limited, because a deposed leader may not notice that, while the next attempt does.
+        match queued.wait(&self.node.inner.requests.router, REMOTE_BLOCK_MAX).await {
+            Ok(()) => {}
+            // The next attempt finds the leader.
+            Err(NoPlace::NotLeader) => sleep(ROUTE_PAUSE).await,
+            Err(NoPlace::Full) => {
+                let key = &queued.request.key;
+                match self.read_lock(key, deadline).await? {
+                    (_, Some(current)) if current.owner != queued.request.owner => {
+                        self.await_release(&mut self.waiter(key, current), deadline).await?;
+                    }
+                    _ => sleep(RESERVED_LOCK_PAUSE).await,
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Makes one attempt to acquire or extend a lock, without waiting for another owner.
@@ -116,8 +188,8 @@ impl Locks<'_> {
         LockResult::of(self.node.write(Command::AcquireLock(acquire), deadline).await?)
     }
 
-    /// Prepares to wait for a lock, which an attempt has just found in the state `current`.
-    pub fn waiter(&self, key: &Key, current: LockInfo) -> LockWaiter {
+    /// Prepares to watch a lock, which an attempt has just found in the state `current`.
+    pub(crate) fn waiter(&self, key: &Key, current: LockInfo) -> LockWaiter {
         let watch = WatchSpec {
             namespace: Some(key.namespace()),
             prefix: Vec::new(),
@@ -203,6 +275,7 @@ impl LockResult {
             Reply::Found(Some(entry)) => {
                 LockInfo::parse(&entry.value, entry.expiry_time, time_ms).map(Self::Busy)
             }
+            Reply::Found(None) => Ok(Self::Reserved),
             Reply::Rejected(rejection) => Err(rejection_error(&rejection, group)),
             other => Err(refusal(other).group(group)),
         }

@@ -5,6 +5,7 @@ pub(crate) mod blocked_keys;
 pub(crate) mod fill_leases;
 pub(crate) mod idempotent_batch;
 pub(crate) mod import;
+pub(crate) mod lock_queues;
 pub(crate) mod locks;
 pub(crate) mod mirror;
 pub(crate) mod read_through;

@@ -19,6 +19,19 @@ pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
     clocks(groups, scrape);
     replication(groups, scrape);
     losses(groups, scrape);
+    lock_queues(groups, scrape);
+}
+
+/// Reports the waiters of locks, which only a group's leader knows.
+fn lock_queues(groups: &[Arc<Group>], scrape: &mut Scrape) {
+    let waiters = groups.iter().map(|group| (group.id(), group.lock_queues().waiters()));
+    let help = "Owners that have a place in the queue of a lock, reported by the leader.";
+    scrape.gauge("quorate_lock_waiters", help).by("group", waiters);
+
+    let times = groups.iter().map(|group| (group.id(), group.lock_queues().wait_times()));
+    let times = times.filter(|(_, times)| times.get_sample_count() > 0);
+    let help = "Time from taking a place in a lock's queue to acquiring the lock.";
+    scrape.histogram("quorate_lock_wait_seconds", help).by("group", times);
 }
 
 /// Reports possible data loss under `semi-sync` and `async` replication.

@@ -65,6 +65,7 @@ pub struct OperationMetrics {
     /// The hits and misses of the reads that went through the Raft log, because they were pipelined with
     /// writes.
     logged_reads: PerThread<Counts<2>>,
+    lock_acquisitions: AtomicU64,
     latency: [[RequestHistogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
 
@@ -129,6 +130,10 @@ impl OperationMetrics {
         }
     }
 
+    pub(crate) fn lock_acquired(&self) {
+        self.lock_acquisitions.fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
         self.latency[protocol as usize][kind as usize].observe(1, elapsed);
     }
@@ -149,6 +154,8 @@ impl OperationMetrics {
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let found = FOUND.into_iter().zip(self.hits_and_misses());
         scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", found);
+        let help = "Locks that this node's clients have acquired, without renewals.";
+        scrape.counter("quorate_lock_acquisitions_total", help).value(self.lock_acquisitions.load(Relaxed));
         let help = "Operations requested by clients, counted per key.";
         let mut operations = scrape.counter("quorate_operations_total", help);
         for (index, protocol) in PROTOCOLS.iter().enumerate() {

@@ -84,6 +84,19 @@ impl Router {
         self.await_health(node, Health::is_gone).await;
     }
 
+    /// Waits until a node, whose request has just arrived, is disconnected or has stopped responding.
+    pub(crate) async fn await_disconnect(&self, node: NodeId) {
+        let mut health = self.storage.transport.watch_health();
+
+        // Only later changes of health count, because the request is newer than the present state.
+        health.mark_unchanged();
+        while health.changed().await.is_ok() {
+            if self.is_unresponsive(node) || !self.storage.transport.reaches(node) {
+                return;
+            }
+        }
+    }
+
     /// Waits until the health of a node meets a condition, which is checked whenever its state changes.
     pub(crate) async fn await_health(&self, node: NodeId, is_met: fn(&Health) -> bool) {
         let mut changes = self.storage.transport.watch_health();
@@ -105,9 +118,9 @@ impl Router {
     ) -> Result<Bytes, CallError> {
         let transport = &self.storage.transport;
         let call = async {
-            // A request to latch keys (to make other writes to them wait) uses an ordered connection, so
-            // that the release of the latch cannot overtake it.
-            if service == crate::rpc::LATCH {
+            // A request to latch keys (to make other writes to them wait) or to join a lock's queue uses an
+            // ordered connection, so that the message that ends it cannot overtake it.
+            if matches!(service, crate::rpc::LATCH | crate::rpc::LOCK_QUEUE) {
                 transport.call(node, Lane::Control, service, body, timeout).await
             } else {
                 transport.call_unordered(node, service, body, timeout).await

@@ -54,6 +54,8 @@ pub(crate) const FROZEN_VIEW: Service = 36;
 pub(crate) const MIRROR_VIEW: Service = 37;
 /// Starts or cancels a wait for the elements of keys, at the leader of their group.
 pub(crate) const BLOCKED_KEYS: Service = 38;
+/// Waits in a lock's queue at the leader of its group, or leaves that queue.
+pub(crate) const LOCK_QUEUE: Service = 48;
 /// Runs a script at the leader of its first key.
 pub(crate) const SCRIPT: Service = 29;
 /// Runs several independent scripts, each like [`SCRIPT`].

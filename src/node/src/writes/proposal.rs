@@ -283,7 +283,7 @@ impl Writer {
     pub(super) async fn propose_local(
         &self,
         group: GroupId,
-        batch: Batch,
+        mut batch: Batch,
         deadline: Instant,
     ) -> Forwarded<Replies> {
         let Some(replica) = self.router.storage.replicas.get(group) else {
@@ -331,6 +331,13 @@ impl Writer {
                 return Err(Declined::Error(contention_timeout().group(group)));
             }
         };
+
+        // The lock queues decide last, so that their decisions enter the log in the order in which they were
+        // made. An attempt that would only learn that it must wait gets that reply without a log entry.
+        if replica.review_lock_commands(&mut batch) {
+            let replies = vec![Reply::Found(None); batch.count as usize];
+            return Ok(Replies { time_ms: replica.now_ms(), replies });
+        }
 
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();

@@ -13,6 +13,7 @@ mod ignored_inputs;
 mod invalidate;
 mod kv;
 mod limits;
+mod lock_queues;
 mod locks;
 mod namespaces;
 mod openapi;

@@ -26,7 +26,7 @@ use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::LockWaiter;
+use quorate_node::{LockWaiter, QueuedRequest};
 use quorate_primitives::key::{Key, NamespaceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -108,8 +108,8 @@ pub(crate) enum Awaited {
     Followers(FollowerCount, usize),
     /// The end of the node's shutdown, which closes the connection.
     Shutdown,
-    /// The release or expiry of a lock.
-    Lock(Box<LockWaiter>),
+    /// The release or expiry of a lock, once the earlier waiters have had it.
+    Lock(Box<QueuedRequest>),
     /// The end of another client's fill lease for this key.
     FillLease(Key, Box<LockWaiter>),
     /// Nothing. The command blocks only so that the connection checks that its client is still there,
@@ -229,11 +229,19 @@ impl BlockedCommand {
     ///
     /// # Errors
     /// The command's reply, if its wait has failed or `CLIENT UNBLOCK … ERROR` has ended it.
-    pub(crate) fn remaining_wait(self) -> Result<Duration, Value> {
-        match (self.final_reply, self.deadline) {
-            (Some(error @ Value::Error(_)), _) => Err(error),
+    pub(crate) fn remaining_wait(&self) -> Result<Duration, Value> {
+        match (&self.final_reply, self.deadline) {
+            (Some(error @ Value::Error(_)), _) => Err(error.clone()),
             (None, Some(deadline)) => Ok(deadline.saturating_duration_since(Instant::now())),
             _ => Ok(Duration::ZERO),
+        }
+    }
+
+    /// Returns the request of a command that waits for a lock, which has a place in that lock's queue.
+    pub(crate) fn into_queued_request(self) -> Option<Box<QueuedRequest>> {
+        match self.awaited {
+            Awaited::Lock(queued) => Some(queued),
+            _ => None,
         }
     }
 
@@ -257,8 +265,8 @@ impl BlockedCommand {
                 }
                 Awaited::Shutdown => return std::future::pending().await,
                 // These futures are boxed, so that they do not enlarge the wait of every blocked client.
-                Awaited::Lock(waiter) => {
-                    return node.locks().await_release(waiter, read_deadline()).boxed().await;
+                Awaited::Lock(queued) => {
+                    return node.locks().await_chance(queued, read_deadline()).boxed().await;
                 }
                 Awaited::FillLease(key, waiter) => {
                     return node.fill_leases().await_fetch(key, waiter, read_deadline()).boxed().await;

@@ -10,7 +10,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::planners::cache::fill_reply;
 use quorate_commands::protocol::Value;
-use quorate_node::{FillAttempt, FillLease, FillOptions, LockResult, ReadOk};
+use quorate_node::{FillAttempt, FillLease, FillOptions, LockResult, QueuedRequest, ReadOk};
 use quorate_primitives::outcome::Outcome;
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;
@@ -24,12 +24,14 @@ enum Attempted {
     Wait(Awaited),
 }
 
-/// Makes one attempt, and returns its reply, or `None` if the session is now blocked. `found` is the result
-/// of the first read of a [`FillPlan`], if a batch has included it.
+/// Makes one attempt, and returns its reply, or `None` if the session is now blocked. `previous` is the
+/// state from earlier attempts. `found` is the result of the first read of a [`FillPlan`], if a batch has
+/// included it.
 pub(crate) async fn attempt(
     node: &ClusterNode,
     session: &mut Session,
     mut plan: WaitPlan,
+    previous: Option<BlockedCommand>,
     found: Option<ReadOk>,
 ) -> Option<Value> {
     let wait = *plan.wait_mut();
@@ -40,7 +42,10 @@ pub(crate) async fn attempt(
         // The client has left, so block without an attempt. The connection then closes, which also skips
         // the commands behind this one.
         _ if !wait.is_zero() && session.client.is_gone() => Ok(Attempted::Wait(Awaited::NextAttempt)),
-        WaitPlan::Lock(acquire, _) => attempt_lock(node, acquire, wait_until, deadline).await,
+        WaitPlan::Lock(acquire, _) => {
+            let queued = previous.and_then(BlockedCommand::into_queued_request);
+            attempt_lock(node, AcquireLock { waits: !wait.is_zero(), ..acquire }, queued, deadline).await
+        }
         WaitPlan::Fill(fill) => attempt_fill(node, fill, found, wait_until, deadline).await,
     };
 
@@ -65,16 +70,17 @@ pub(crate) async fn attempt(
 async fn attempt_lock(
     node: &ClusterNode,
     acquire: AcquireLock,
-    wait_until: Instant,
+    queued: Option<Box<QueuedRequest>>,
     deadline: Instant,
 ) -> Result<Attempted> {
     let locks = node.locks();
-    let key = acquire.key.clone();
 
-    Ok(match locks.try_acquire(acquire, deadline).await? {
+    Ok(match locks.try_acquire(acquire.clone(), deadline).await? {
         LockResult::Acquired(lock) => Attempted::Reply(Value::count(lock.fence)),
-        LockResult::Busy(_) if Instant::now() >= wait_until => Attempted::Reply(Value::Null),
-        LockResult::Busy(current) => Attempted::Wait(Awaited::Lock(Box::new(locks.waiter(&key, current)))),
+        _ if !acquire.waits => Attempted::Reply(Value::Null),
+        _ => {
+            Attempted::Wait(Awaited::Lock(queued.unwrap_or_else(|| Box::new(locks.queued_request(&acquire)))))
+        }
     })
 }
 

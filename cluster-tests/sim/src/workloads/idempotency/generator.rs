@@ -64,7 +64,7 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request 
             (Kind::Single, Command::ReleaseLock(ReleaseLock { key: lock(), owner: granted.owner }))
         }
         _ => {
-            let acquire = AcquireLock { key: lock(), owner: number.to_string(), ttl_ms: LOCK_TTL_MS };
+            let acquire = AcquireLock::new(lock(), number.to_string(), LOCK_TTL_MS);
             (Kind::Single, Command::AcquireLock(acquire))
         }
     };

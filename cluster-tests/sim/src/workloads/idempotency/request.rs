@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, Outcome, Result};
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
-use quorate_node::{Acknowledge, Fence, WriteOk};
+use quorate_node::{Acknowledge, Fence, LockWait, WriteOk};
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{Command, Guarded, LockValue, Rejection, Reply};
 use tokio::time::{Instant, sleep};
@@ -78,7 +78,9 @@ impl Request {
             ..write.command.clone().into()
         };
         write.record(match write.command {
-            Command::AcquireLock(_) => node.locks().acquire(copy, Instant::now() + LOCK_WAIT, deadline).await,
+            Command::AcquireLock(_) => {
+                node.locks().acquire(copy, LockWait::until(Instant::now() + LOCK_WAIT), deadline).await
+            }
             _ => node.write(copy, deadline).await,
         });
     }

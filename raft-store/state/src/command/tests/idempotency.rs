@@ -34,7 +34,7 @@ fn lock_key() -> Key {
 }
 
 fn acquire(owner: &str) -> Command {
-    Command::AcquireLock(AcquireLock { key: lock_key(), owner: owner.to_owned(), ttl_ms: 10_000 })
+    Command::AcquireLock(AcquireLock::new(lock_key(), owner.to_owned(), 10_000))
 }
 
 fn release(owner: &str) -> Command {
@@ -166,9 +166,9 @@ fn fenced_write_is_replayed_after_its_lock_is_lost() {
 fn only_the_last_attempt_stores_that_a_lock_is_busy() {
     let mut fixture = Fixture::new();
     fixture.run(acquire("a"));
-    let attempt = |waits_for_lock| {
-        let request = Box::new(IdempotentRequest { waits_for_lock, ..*request(1, None) });
-        Command::Guarded(once(request, acquire("b")))
+    let attempt = |waits| {
+        let acquire = AcquireLock { waits, ..AcquireLock::new(lock_key(), "b".to_owned(), 10_000) };
+        Command::Guarded(once(request(1, None), Command::AcquireLock(acquire)))
     };
 
     assert!(matches!(fixture.run(attempt(true)), Reply::Branched { .. }));
@@ -179,6 +179,19 @@ fn only_the_last_attempt_stores_that_a_lock_is_busy() {
     // is busy.
     fixture.run(release("a"));
     assert_eq!(fixture.run(attempt(true)), busy);
+    assert_eq!(fixture.0.get(&lock_key()), Lookup::Miss);
+}
+
+#[test]
+fn late_copy_does_not_acquire_a_lock_that_was_reserved() {
+    let mut fixture = Fixture::new();
+    let attempt = |is_reserved| {
+        let acquire = AcquireLock { is_reserved, ..AcquireLock::new(lock_key(), "b".to_owned(), 10_000) };
+        Command::Guarded(once(request(1, None), Command::AcquireLock(acquire)))
+    };
+
+    let refused = fixture.run(attempt(true));
+    assert_eq!(fixture.run(attempt(false)), refused);
     assert_eq!(fixture.0.get(&lock_key()), Lookup::Miss);
 }
 

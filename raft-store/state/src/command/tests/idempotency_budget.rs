@@ -50,7 +50,7 @@ fn increment() -> Command {
 
 fn acquire(name: &str, owner: &str) -> Command {
     let key = Key::new(0, name.as_bytes()).unwrap();
-    Command::AcquireLock(AcquireLock { key, owner: owner.to_owned(), ttl_ms: IDEMPOTENCY_TTL_MS })
+    Command::AcquireLock(AcquireLock::new(key, owner.to_owned(), IDEMPOTENCY_TTL_MS))
 }
 
 impl Fixture {

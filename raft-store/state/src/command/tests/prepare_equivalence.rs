@@ -80,7 +80,7 @@ fn cache_action() -> BoxedStrategy<Action> {
 
 /// Returns the command that grants a fill lease. Like a node's, it also watches the key.
 pub(super) fn grant_lease(key: Key) -> Command {
-    let acquire = AcquireLock { key: key.fill_lease(), owner: String::new(), ttl_ms: 300 };
+    let acquire = AcquireLock::new(key.fill_lease(), String::new(), 300);
     let watched = vec![(key.fill_lease(), Condition::Absent), (key, Condition::None)];
     Command::Txn(Txn::new(watched, vec![Command::AcquireLock(acquire)]))
 }

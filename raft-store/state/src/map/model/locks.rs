@@ -23,6 +23,7 @@ impl Model {
         let entry = match old {
             Some(old) if lock_in(&old)?.owner != c.owner => return Ok(Reply::Found(Some(Box::new(old)))),
             Some(old) => old,
+            None if c.is_reserved => return Ok(Reply::Found(None)),
             None => Entry {
                 value: format!(r#"{{"owner":"{}","fence":{}}}"#, c.owner, self.version + 1).into(),
                 len: 0,

@@ -45,7 +45,7 @@ fn acquire(context: &Context, args: &[Bytes]) -> PlanResult {
         _ => return Err(syntax_error()),
     };
     let ttl_ms = integer_in(ttl, 1..=TTL_MS_MAX)?;
-    let lock = AcquireLock { key: lock_key(context, name)?, owner: parse_owner(owner)?, ttl_ms };
+    let lock = AcquireLock::new(lock_key(context, name)?, parse_owner(owner)?, ttl_ms);
     if wait_ms > 0 {
         return Ok(Plan::Wait(WaitPlan::Lock(lock, Duration::from_millis(wait_ms))));
     }
@@ -54,7 +54,7 @@ fn acquire(context: &Context, args: &[Bytes]) -> PlanResult {
             LockValue::parse(&value).map_or_else(Value::err, |lock| Value::count(lock.fence))
         }
 
-        // Another owner has the lock.
+        // Another owner has the lock, or it is reserved for a waiter.
         Reply::Found(_) => Value::Null,
         other => fallback_reply(other),
     }))

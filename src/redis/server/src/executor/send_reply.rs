@@ -64,7 +64,7 @@ impl Executor<'_> {
             }
             Ok(None) if let Some(fill) = fill => {
                 let first = results.into_iter().flatten().next();
-                match waiting::attempt(self.node, self.session, WaitPlan::Fill(*fill), first).await {
+                match waiting::attempt(self.node, self.session, WaitPlan::Fill(*fill), None, first).await {
                     Some(reply) => reply,
                     None => return,
                 }
