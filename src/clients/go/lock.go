@@ -32,7 +32,8 @@ type Lock struct {
 }
 
 // Lock acquires the lock with this name, and waits for at most wait if another owner has it. It then fails with
-// ErrLocked. The lock expires ttl after its last renewal, so it is freed even if this process crashes.
+// ErrLocked. Waiters get the lock in the order of their arrival. The lock expires ttl after its last renewal, so it is
+// freed even if this process crashes.
 //
 // The context limits only the acquisition. The lock is renewed until Release is called.
 func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
@@ -45,27 +46,39 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 	}
 	l := &Lock{client: c, name: name, owner: owner, ttl: ttl}
 
-	// The first call does not wait, because a wait would delay its hedge, and a free lock needs none.
-	waitUntil := time.Now().Add(wait)
-	for wait = 0; ; wait = time.Until(waitUntil) {
-		start, err := l.acquire(ctx, wait)
+	// A wait delays the call's hedge, so the first call leaves half of the context's time for another node.
+	waitUntil, callWaitMax := time.Now().Add(wait), serverWaitMax
+	if deadline, ok := ctx.Deadline(); ok {
+		callWaitMax = shorter(callWaitMax, time.Until(deadline)/2)
+	}
+
+	for hasPlace := false; ; callWaitMax = serverWaitMax {
+		left := time.Until(waitUntil)
+		isLast := left <= 0 || left <= callWaitMax
+		start, err := l.acquire(ctx, shorter(left, callWaitMax), !isLast)
 		if err == nil {
 			l.ctx, l.cancel = context.WithCancel(c.lifetime)
 			go l.keepRenewed(start)
 			return l, nil
 		}
 
-		// If the release fails too, the lock expires after its TTL.
-		if errors.Is(err, ErrUnknownOutcome) {
-			go l.sendRelease()
-			return nil, err
-		}
 		// ErrStaleFence means that a slow acquisition had expired before its first renewal, so the lock is
 		// requested again.
 		isBusy := errors.Is(err, ErrLocked) || errors.Is(err, ErrStaleFence)
-		if !isBusy || !time.Now().Before(waitUntil) {
+		isUnknown := errors.Is(err, ErrUnknownOutcome)
+		if isUnknown || !isBusy {
+			// The release also gives up the place in the queue. If it fails, the place and the lock expire.
+			if isUnknown || hasPlace {
+				go l.sendRelease()
+			}
 			return nil, err
 		}
+
+		// Only a last call ends the wait, because any other one leaves the owner a place in the queue.
+		if isLast && !time.Now().Before(waitUntil) {
+			return nil, err
+		}
+		hasPlace = !isLast
 	}
 }
 
@@ -137,10 +150,14 @@ func (l *Lock) release() error {
 }
 
 // acquire makes one call for the lock, and returns the moment from which its TTL counts. That is the start of the
-// call, because a replayed response does not show when it was executed.
-func (l *Lock) acquire(ctx context.Context, wait time.Duration) (time.Time, error) {
+// call, because a replayed response does not show when it was executed. With keepPlace, the owner keeps its place
+// in the lock's queue for the next call.
+func (l *Lock) acquire(ctx context.Context, wait time.Duration, keepPlace bool) (time.Time, error) {
 	r := l.request(http.MethodPut)
 	r.setWait(wait)
+	if keepPlace {
+		r.query.Set("keep_place", "true")
+	}
 	if err := r.setBody(object{"owner": l.owner, "ttl_ms": milliseconds(l.ttl)}); err != nil {
 		return time.Time{}, err
 	}

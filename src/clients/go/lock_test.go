@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +21,38 @@ func TestRefusedRenewalCancelsTheContextOfTheLock(t *testing.T) {
 	_, err = lock.Set(background, "k", 1)
 	failsWith(t, err, ErrLockLost, ErrNotApplied)
 	failsWith(t, lock.Release(background), ErrLockLost)
+}
+
+func TestWaitThatIsCancelledBetweenItsCallsGivesUpItsPlace(t *testing.T) {
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	released := make(chan struct{})
+	node := newNode(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodDelete {
+			respond(200, `{"released":false}`)(w, r)
+			close(released)
+			return
+		}
+		refuse(423, ErrLocked, ErrNotApplied)(w, r)
+	})
+	cancelAfterRefusal := func(a Attempt) {
+		if a.Status == 423 {
+			cancel()
+		}
+	}
+
+	_, err := newClient(t, Options{OnAttempt: cancelAfterRefusal}, node).Lock(ctx, "job", time.Hour, time.Hour)
+	failsWith(t, err, ErrCanceled)
+	<-released
+}
+
+func TestShortContextLeavesALockTimeForAnotherNode(t *testing.T) {
+	silent, working := newNode(t, staySilent), newNode(t, respond(200, `{"fence":1}`))
+	ctx, cancel := context.WithTimeout(background, serverWaitMax)
+	defer cancel()
+
+	_, err := newClient(t, Options{}, silent, working).Lock(ctx, "job", time.Hour, time.Hour)
+	succeeds(t, err)
 }
 
 func TestReleaseDoesNotDependOnItsContext(t *testing.T) {

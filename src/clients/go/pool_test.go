@@ -103,7 +103,7 @@ func TestWaitsRenewalsReleasesAndWatchesDoNotQueue(t *testing.T) {
 	s.endpoint(0).takeSlot()
 
 	lock := &Lock{client: s.Client, name: "job", owner: "me", ttl: time.Hour}
-	_, err := lock.acquire(background, time.Second)
+	_, err := lock.acquire(background, time.Second, false)
 	succeeds(t, err)
 	succeeds(t, lock.renew(background))
 	_, err = lock.sendRelease()

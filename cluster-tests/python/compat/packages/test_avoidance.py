@@ -72,6 +72,17 @@ async def test_every_kind_of_call_hedges_early_and_that_marks_no_endpoint(s):
 
 
 @for_each_http_client
+async def test_write_begins_at_the_endpoint_that_has_responded_to_its_probe(s):
+    """The hedge delay is longer than the scenario, so the probe does not make the paused endpoint avoided."""
+    for start in (lambda a: a.incr(s.key), lambda a: a.lock(s.name("job"))):
+        paused, working = await paused_and_working_endpoints(s)
+        await start(await s.client(paused, working, timeout_ms=3_000))
+
+        first = min(paused.attempts + working.attempts, key=lambda attempt: attempt.at)
+        assert first.endpoint is working, f"{first} began at the paused endpoint"
+
+
+@for_each_http_client
 async def test_cancelled_request_makes_its_endpoint_avoided_after_the_whole_hedge_delay(s):
     hedge_delay_ms = 3_000
     paused, working = await paused_and_working_endpoints(s)

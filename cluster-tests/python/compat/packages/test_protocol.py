@@ -504,17 +504,48 @@ async def test_empty_budget_fails_no_call(s):
 
 @for_each_http_client
 async def test_wait_for_a_lock_is_not_silence(s):
-    # A client may first try without a wait.
-    busy, waiting = in_order(problem(423, "locked", stored=True)), in_order(stay_silent, forward)
-    endpoint = await s.endpoint(lambda request: (waiting if "wait" in request.query else busy)(request))
+    endpoint = await s.endpoint(in_order(stay_silent, forward))
     a = await s.client(endpoint, hedge_delay_ms=HEDGE_MS)
     start = time.monotonic()
     await a.lock(s.name("job"), wait_ms=30_000)
 
-    first, hedge, *_ = [attempt for attempt in endpoint.attempts if "wait" in attempt.query]
+    first, hedge, *_ = endpoint.attempts
     wait_ms = milliseconds(first.query["wait"])
     assert 0 < wait_ms <= 1_000, f"one call waits for {wait_ms} ms"
     expect_not_before(hedge, start, (wait_ms + HEDGE_MS) / 1000)
+
+
+@for_each_http_client
+async def test_every_call_of_a_wait_for_a_lock_but_the_last_keeps_the_place(s):
+    endpoint, name = await s.endpoint(), s.name("job")
+    a = await s.client(endpoint)
+    await s.command("LOCK.ACQUIRE", name, "rival", ENDLESS_MS)
+    await a.lock(name, wait_ms=2_900).raises("lock-timeout")
+
+    calls = [attempt for attempt in endpoint.attempts if attempt.method == "PUT"]
+    kept = [call.query.get("keep_place") for call in calls]
+    assert len(calls) > 1 and "wait" in calls[0].query, f"the calls are {calls}"
+    equal(len({json.loads(call.body)["owner"] for call in calls}), 1, "the number of owners")
+    equal(kept[:-1], ["true"] * (len(calls) - 1), "keep_place in the calls before the last")
+
+    # On a busy machine, a call can outlast the whole wait, so that the client did not know that it was the last.
+    if kept[-1]:
+        await until(lambda: endpoint.attempts[-1].method == "DELETE", "the release that gives up the place")
+
+    endpoint.attempts.clear()
+    await a.lock(name, wait_ms=500).raises("lock-timeout")
+    assert not any("keep_place" in attempt.query for attempt in endpoint.attempts), endpoint.attempts
+
+
+@for_each_http_client
+async def test_wait_for_a_lock_that_fails_gives_up_its_place(s):
+    endpoint = await s.endpoint(in_order(problem(423, "locked", stored=True), problem(403, "forbidden"), forward))
+    a = await s.client(endpoint)
+    assert not await a.lock(s.name("job"), wait_ms=30_000).succeeds()
+
+    await until(lambda: len(endpoint.attempts) == 3, "the release")
+    first, _, release = endpoint.attempts
+    equal((release.method, release.query["owner"]), ("DELETE", json.loads(first.body)["owner"]))
 
 
 @for_each_http_client

@@ -48,7 +48,8 @@ export class Holder {
     throwIfAborted(signal);
     const acquiring = this.#acquire(waitMs);
     await abortable(acquiring, signal).catch((error) => {
-      // An attempt that is in flight, or whose outcome is unknown, may have acquired the lock.
+      // An attempt that is in flight, or whose outcome is unknown, may have acquired the lock. The release also
+      // gives up the owner's place in the lock's queue.
       this.#ended.abort();
       acquiring.finally(() => this.#end()).catch(ignore);
       throw error;

@@ -7,7 +7,7 @@ import { AbortError, ignore } from "./errors.js";
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 /**
  * The longest time for which one request waits on the server for a lock or a fill lease (the exclusive right to load a
- * missing key). A longer wait is a series of requests.
+ * missing key). A longer wait is a series of requests. A lock over a Redis client has a limit of its own.
  */
 export const WAIT_SLICE_MS = 1000;
 const BACKOFF_FIRST_MS = 50;

@@ -72,6 +72,22 @@ for (const [name, connect] of Object.entries(clients)) {
     });
   }
 
+  test(`${name}: a lock's waiter sends one long command, which a signal ends`, async (t) => {
+    const [client, lock, controller] = [await connect(t), unique(), new AbortController()];
+    const { duplicates, blocked } = observeDuplicates(client);
+
+    await new Cache(await connect(t)).withLock(lock, {}, async () => {
+      const waiting = new Cache(client).withLock(lock, { waitMs: 600_000, signal: controller.signal }, never);
+      assert.equal(`${(await blocked).at(-1)}`, "60000");
+
+      const close = t.mock.method(duplicates[0], name === "ioredis" ? "disconnect" : "destroy");
+      controller.abort();
+      await assert.rejects(waiting, { name: "AbortError" });
+      await new Promise(setImmediate);
+      assert.equal(close.mock.callCount(), 1);
+    });
+  });
+
   test(`${name}: a signal cancels the wait for a lock, which stays available`, async (t) => {
     const [client, lock] = [await connect(t), unique()];
     const { blocked } = observeDuplicates(client);

@@ -26,7 +26,7 @@ export function deferred() {
   return { promise: new Promise((settle) => (resolve = settle)), resolve };
 }
 
-/** Counts the client's duplicates. `blocked` resolves when `count` commands with WAIT have been sent on them. */
+/** Counts the client's duplicates. When `count` commands with WAIT were sent on them, `blocked` has the last one. */
 export function observeDuplicates(client, count = 1) {
   const blocked = deferred();
   const observed = { duplicates: [], blocked: blocked.promise };
@@ -35,7 +35,8 @@ export function observeDuplicates(client, count = 1) {
     const copy = duplicate();
     const sendCommand = copy.sendCommand.bind(copy);
     copy.sendCommand = (command, ...rest) => {
-      if ((command.args ?? command).includes("WAIT") && --count === 0) blocked.resolve();
+      const args = command.args ?? command;
+      if (args.includes("WAIT") && --count === 0) blocked.resolve(args);
       return sendCommand(command, ...rest);
     };
     observed.duplicates.push(copy);

@@ -33,10 +33,12 @@ class Backend(ABC):
     The error is a CacheUnavailable if it is transient.
     """
 
-    def __init__(self, runtime: Runtime, timeout: float, block_seconds: float) -> None:
+    def __init__(self, runtime: Runtime, timeout: float, block_seconds: float, lock_block_seconds: float) -> None:
         self.runtime = runtime
         self.timeout = timeout
-        self.block_seconds = block_seconds  # The longest time for which one request waits at the server.
+        # These are the longest times for which one request waits at the server, for a lease and for a lock.
+        self.block_seconds = block_seconds
+        self.lock_block_seconds = lock_block_seconds
         self.scope: Hashable = object()  # Backends with equal scopes share their loads.
         self.breaker = Breaker()
 
@@ -85,8 +87,13 @@ class Backend(ABC):
         """Removes the values that have any of the tags."""
 
     @abstractmethod
-    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> int | None | Exception:
-        """Returns the fencing token, or None if the lock has another owner."""
+    async def acquire_lock(
+        self, name: str, owner: str, ttl_ms: int, wait_ms: int, *, keep_place: bool
+    ) -> int | None | Exception:
+        """Returns the fencing token, or None if the lock has another owner or is reserved for an earlier waiter.
+
+        With `keep_place`, another request will follow, so the owner should keep its place in the lock's queue.
+        """
 
     @abstractmethod
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> int | None | Exception:

@@ -55,12 +55,12 @@ class BaseLock:
         try:
             while True:
                 sent_at = monotonic()
-                # The client counts the TTL from `sent_at`, so a wait at the server uses it up. One request therefore
-                # waits no longer than the interval between renewals.
-                wait_ms = math.ceil(min(deadline - sent_at, self._backend.block_seconds, self._ttl / 3) * 1000)
-                reply = await self._runtime.shield(self._attempt(wait_ms))
+                left, block_seconds = max(0, deadline - sent_at), self._backend.lock_block_seconds
+                is_last = left <= block_seconds
+                wait_ms = math.ceil(min(left, block_seconds) * 1000)
+                reply = await self._runtime.shield(self._attempt(wait_ms, keep_place=not is_last))
 
-                # After a slow acquisition, little or nothing of the TTL may be left for the caller's work.
+                # The client counts the TTL from `sent_at`, so after a long wait, little or nothing of it is left.
                 if isinstance(reply, int) and monotonic() > sent_at + self._ttl / 3:
                     sent_at = monotonic()
                     reply = await self._backend.renew_lock(self.name, self._owner, self._ttl_ms, reply)
@@ -69,11 +69,13 @@ class BaseLock:
                     break
                 if isinstance(reply, CacheUnavailable) and monotonic() < deadline:
                     await self._runtime.wait(self._stopped, _RETRY_SECONDS)
-                elif reply is not None or monotonic() >= deadline:
+                # Only a last request ends the wait, because any other one leaves the owner a place in the queue.
+                elif reply is not None or (is_last and monotonic() >= deadline):
                     raise reply or LockTimeout(f"the lock {self.name!r} still has an owner after {self._wait:g} s")
         except BaseException as error:
             self._stopped.set()
-            if not isinstance(error, LockTimeout):  # The lock may have been granted without a reply.
+            # The owner may still have a place in the queue, or the lock may have been granted without a reply.
+            if not isinstance(error, LockTimeout):
                 self._runtime.spawn(self._backend.release_lock(self.name, self._owner))
             raise
         self.fence = reply
@@ -83,8 +85,8 @@ class BaseLock:
             self._renewal_ended.set()
         self._runtime.spawn(self._watch_expiry())
 
-    async def _attempt(self, wait_ms: int) -> int | None | Exception:
-        reply = await self._backend.acquire_lock(self.name, self._owner, self._ttl_ms, wait_ms)
+    async def _attempt(self, wait_ms: int, *, keep_place: bool) -> int | None | Exception:
+        reply = await self._backend.acquire_lock(self.name, self._owner, self._ttl_ms, wait_ms, keep_place=keep_place)
         if self._stopped.is_set():  # The caller was cancelled, but the server continued to wait for the lock.
             await self._backend.release_lock(self.name, self._owner)
         return reply

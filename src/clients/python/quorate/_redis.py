@@ -21,6 +21,8 @@ from ._runtime import Runtime, ThreadRuntime
 Command: TypeAlias = Sequence[object]
 
 _POOL_PAUSE_SECONDS = (0.002, 0.1)  # The first and the longest pause before a full pool is tried again.
+_WAIT_SECONDS_MAX = 60  # The server refuses a longer WAIT.
+_DEFAULT_SOCKET_TIMEOUT_SECONDS = 5  # Recent versions of redis-py use this if the option is not given.
 # Sets KEYS[2] only if the lock KEYS[1] still has the fencing token ARGV[1]. The token is compared as text, because
 # Lua's numbers are floats.
 _FENCED_SET = """local lock = redis.call('GET', KEYS[1])
@@ -46,8 +48,11 @@ class RedisBackend(Backend):
         self._client = client
 
         # A blocking command must return before the client takes the silence for a failure.
-        socket_timeout: float | None = client.get_connection_kwargs().get("socket_timeout")
-        super().__init__(runtime, timeout, block_seconds=min(1, timeout / 2, (socket_timeout or 2) / 2))
+        socket_timeout = client.get_connection_kwargs().get("socket_timeout", _DEFAULT_SOCKET_TIMEOUT_SECONDS)
+        block_seconds_max = min(socket_timeout / 2, _WAIT_SECONDS_MAX) if socket_timeout else _WAIT_SECONDS_MAX
+
+        # A place in a lock's queue ends with its command, so that command waits for as long as it can.
+        super().__init__(runtime, timeout, min(1, timeout / 2, block_seconds_max), block_seconds_max)
 
     async def ping(self) -> None:
         await self._send("PING")
@@ -80,8 +85,9 @@ class RedisBackend(Backend):
             if isinstance(reply, Exception):
                 raise reply
 
-    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> Any:
-        return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
+    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int, *, keep_place: bool) -> Any:
+        wait = ("WAIT", wait_ms) if wait_ms else ()
+        return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *wait, wait_seconds=wait_ms / 1000)
 
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> Any:
         # LOCK.ACQUIRE by the same owner renews the lock, and takes no fencing token. If the lock was lost, it returns
@@ -95,10 +101,10 @@ class RedisBackend(Backend):
         expiry = ("KEEPTTL",) if ttl_ms is None else ("PX", ttl_ms)
         return _as_flag(await self._send("EVAL", _FENCED_SET, 2, f"lock:{name}", key, fence, data, *expiry))
 
-    async def _send(self, *command: object) -> Any:
+    async def _send(self, *command: object, wait_seconds: float = 0) -> Any:
         """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
         try:
-            reply = await self._call(lambda: self._client.execute_command(*command, **_raw(command)))
+            reply = await self._call(lambda: self._client.execute_command(*command, **_raw(command)), wait_seconds)
         except Exception as error:
             reply = _classify(error)
         self.breaker.record(not isinstance(reply, CacheUnavailable))
@@ -122,8 +128,8 @@ class RedisBackend(Backend):
         self.breaker.record(not all(isinstance(result, CacheUnavailable) for result in results))
         return results
 
-    async def _call(self, start: Callable[[], Any]) -> Any:
-        """Runs `start`, and retries while the connection pool is full.
+    async def _call(self, start: Callable[[], Any], wait_seconds: float = 0) -> Any:
+        """Runs `start`, and retries while the connection pool is full. `wait_seconds` extends the command's timeout.
 
         The default pool of redis-py raises instead of waiting for a free connection, although the cache is available.
         """
@@ -131,7 +137,7 @@ class RedisBackend(Backend):
         pause, pause_max = _POOL_PAUSE_SECONDS
         while True:
             try:
-                return await self.runtime.complete(start(), self.timeout)
+                return await self.runtime.complete(start(), self.timeout + wait_seconds)
             except Exception as error:
                 if not _is_pool_full(error) or monotonic() >= deadline:
                     raise

@@ -21,7 +21,10 @@ WRITTEN = {"status": 201, "version": 1, "created": True}
 class NodeTests(unittest.TestCase):
     def setUp(self):
         self.attempts = []
-        self.client = self.enterContext(quorate.Client(URL, timeout=30, on_attempt=self.attempts.append))
+        # The tests count attempts, so a busy machine must not cause a hedge.
+        self.client = self.enterContext(
+            quorate.Client(URL, timeout=30, hedge_delay=30, on_attempt=self.attempts.append)
+        )
         self.key = uuid.uuid4().hex
 
     def test_many_keys_are_divided_by_their_number(self):

@@ -12,6 +12,7 @@ import uuid
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest import mock
 
 import redis
 import redis.asyncio
@@ -48,6 +49,16 @@ class SyncTests(unittest.TestCase):
                 with cache.lock(a) as lock:
                     lock.set(a, b"\xfe")
                 self.assertEqual(cache.get_or_load(a, fail), b"\xfe")
+
+    def test_lock_waits_as_long_as_the_socket_timeout_allows(self):
+        for client, wait_ms in [
+            (redis.Redis(port=PORT, socket_timeout=None), 60_000),
+            (redis.Redis(port=PORT, socket_timeout=20), 10_000),
+            (redis.Redis.from_url(f"redis://127.0.0.1:{PORT}"), 2_500),
+        ]:
+            spy = mock.patch.object(client, "execute_command", wraps=client.execute_command)
+            with self.subTest(wait_ms), client, spy as execute, quorate.Cache(client).lock(self.key, ttl=6, wait=600):
+                self.assertEqual(execute.call_args_list[0].args[-2:], ("WAIT", wait_ms))
 
     def test_value_that_is_not_json_is_returned_and_kept(self):
         for data, expected in [(b"Ann", "Ann"), (b"", ""), (b"\xff", b"\xff"), (b"1\0", "1\0"), (b"123", 123)]:
@@ -280,6 +291,12 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
                 await asyncio.wait_for(lock.lost.wait(), DEADLINE_SECONDS)
                 exists = await execute("EXISTS", f"lock:{self.key}")
         self.assertEqual((len(renewals), exists), (1, 1))
+
+    async def test_wait_for_a_lock_extends_the_timeout(self):
+        cache = quorate.asyncio.Cache(self.client, timeout=0.5)
+        async with self.cache.lock(self.key):
+            with self.assertRaises(quorate.LockTimeout):
+                await cache.lock(self.key, wait=1).__aenter__()
 
     async def test_cancelled_waiter_does_not_keep_the_lock(self):
         sent = asyncio.Event()

@@ -34,7 +34,7 @@ class HedgeTests(SimulatedTestCase):
         self.simulation.latency[A] = math.inf
         ended = self.simulation.start(self.client.increment("k"))
         self.simulation.run_until(250)
-        self.assertEqual(ended, [167, 1])
+        self.assertEqual(ended, [83, 1])
 
     def test_short_call_opens_an_idle_watch(self):
         self.connect(A, timeout=0.25)
@@ -58,7 +58,7 @@ class HedgeTests(SimulatedTestCase):
         short = self.simulation.start(self.client.increment("k", timeout=0.25))
         self.simulation.run_until(300)
         self.assertEqual(self.probes(), [(0, A), (0, A), (83, B), (300, B)])
-        self.assertEqual((short, writes), ([167, 1], [[300, 1]] * 10))
+        self.assertEqual((short, writes), ([83, 1], [[300, 1]] * 10))
 
 
 class AvoidanceTests(SimulatedTestCase):

@@ -79,6 +79,8 @@ export class HttpBackend implements Backend {
   async acquireLock({ name, owner, ttlMs }: Claim, { deadline }: Wait): Promise<bigint | null> {
     const waitMs = performance.now() < deadline ? until(deadline, WAIT_SLICE_MS) : 0;
     const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs }, waitMs, expects: "fence" };
+    // Another call will follow, so the owner keeps its place in the lock's queue until then.
+    if (until(deadline) > WAIT_SLICE_MS) message.query = { keep_place: "true" };
 
     const body = await this.#sendForLock(message, this.dispatcher.limits(), "locked");
     return body ? BigInt(body.fence) : null;

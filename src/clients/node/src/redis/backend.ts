@@ -4,7 +4,10 @@ import { DecodeError, ignore } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
 import type { Wait } from "../waiting.js";
-import type { Command, Transport } from "./transport.js";
+import type { BlockingWait, Command, Transport } from "./transport.js";
+
+/** The server refuses a longer `WAIT`. */
+const LOCK_WAIT_MAX_MS = 60_000;
 
 /** Converts the values of a `Cache` to bytes and back. If `loads` throws, the read fails with a `DecodeError`. */
 export interface Serializer {
@@ -102,9 +105,12 @@ export class RedisBackend implements Backend {
     return (await reply) !== null;
   }
 
-  /** A wait needs a connection of its own, so the first request does not wait. */
+  /**
+   * A wait needs a connection of its own, so the first request does not wait. A place in the lock's queue ends with its
+   * command, so the others wait for as long as they can.
+   */
   acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null> {
-    return this.#acquire(claim, isBusy ? wait : undefined);
+    return this.#acquire(claim, isBusy ? { ...wait, sliceMs: LOCK_WAIT_MAX_MS, signal: claim.ended } : undefined);
   }
 
   /**
@@ -115,7 +121,7 @@ export class RedisBackend implements Backend {
     return this.#acquire(claim);
   }
 
-  async #acquire(claim: Claim, wait?: Wait): Promise<bigint | null> {
+  async #acquire(claim: Claim, wait?: BlockingWait): Promise<bigint | null> {
     const name = this.prefix + claim.name;
     // The client may send a command long after its timeout, which would acquire the lock again after the release.
     const onLate = (fence: Integer | null) => {

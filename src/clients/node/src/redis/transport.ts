@@ -1,6 +1,6 @@
 import { Breaker } from "../breaker.js";
 import { ignore, unavailable } from "../errors.js";
-import { backoff, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
+import { abortable, backoff, TIMER_MAX_MS, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import type { Adapter } from "./clients.js";
 
 /** The codes of the error replies that mean that the cache is unavailable for now. */
@@ -16,6 +16,8 @@ const IDLE_MS = 500;
 export type Command = [name: string, ...args: (string | Buffer)[]];
 /** Receives a reply that arrives after its command has timed out, to undo the command. */
 type OnLate<T> = (reply: T) => void;
+/** A wait whose commands may block for `sliceMs` instead of a second. `signal` ends a command that is blocked. */
+export type BlockingWait = Wait & { sliceMs?: number; signal?: AbortSignal };
 
 /**
  * Sends commands with a timeout. A blocking command would delay all others on the application's connection (`shared`),
@@ -28,23 +30,25 @@ export class Transport {
   /** `budget` is the number of duplicates that may still be opened. */
   constructor(private readonly shared: Adapter, private readonly timeoutMs: number, private budget: number) {}
 
-  send<T>(key: string | undefined, command: Command, onLate?: OnLate<T>, wait?: Wait): Promise<T> {
+  send<T>(key: string | undefined, command: Command, onLate?: OnLate<T>, wait?: BlockingWait): Promise<T> {
     if (wait) return this.#wait(key, command, wait, onLate);
     return this.breaker.observe(this.#limit(this.shared.send<T>(key, command), onLate));
   }
 
   /** Repeats a command whose key was busy: with `WAIT` if a duplicate is free, and otherwise after a backoff. */
-  async #wait<T>(key: string | undefined, command: Command, wait: Wait, onLate?: OnLate<T>): Promise<T> {
+  async #wait<T>(key: string | undefined, command: Command, wait: BlockingWait, onLate?: OnLate<T>): Promise<T> {
     const connection = this.#take();
     if (connection) {
-      // The wait must end well before this transport or the client takes the silence for a failure.
-      const waitMs = until(wait.deadline, Math.min(WAIT_SLICE_MS, this.timeoutMs / 2, this.shared.timeoutMs / 2));
+      // The wait must end well before the client takes the silence for a failure.
+      const waitMs = until(wait.deadline, Math.min(wait.sliceMs ?? WAIT_SLICE_MS, this.shared.timeoutMs / 2));
       try {
-        const reply = await this.#limit(connection.send<T>(key, [...command, "WAIT", `${waitMs}`]), onLate);
+        const pending = connection.send<T>(key, [...command, "WAIT", `${waitMs}`]);
+        const reply = await abortable(this.#limit(pending, onLate, waitMs), wait.signal);
         this.#keep(connection);
         return reply;
       } catch {
-        // The failure may concern only the duplicate, so the shared connection decides the result.
+        // The failure may concern only the duplicate, so the shared connection decides the result. After an abort,
+        // closing the duplicate ends the wait at the server.
         this.#close(connection);
       }
     }
@@ -52,13 +56,14 @@ export class Transport {
     return this.send(key, command, onLate);
   }
 
-  #limit<T>(pending: Promise<T>, onLate?: OnLate<T>): Promise<T> {
+  /** `waitMs` is the time for which the command blocks on purpose, and extends the timeout. */
+  #limit<T>(pending: Promise<T>, onLate?: OnLate<T>, waitMs = 0): Promise<T> {
     return new Promise((resolve, reject) => {
       let deliver: OnLate<T> | undefined = resolve;
       const timer = setTimeout(() => {
         deliver = onLate;
         reject(unavailable(new Error(`no reply within ${this.timeoutMs} ms (timeoutMs)`)));
-      }, this.timeoutMs);
+      }, Math.min(this.timeoutMs + waitMs, TIMER_MAX_MS));
       const onError = (error: Error) => reject(isPermanent(error) ? error : unavailable(error));
       pending.then((reply) => deliver?.(reply), onError).then(() => clearTimeout(timer));
     });

@@ -37,7 +37,7 @@ class HttpBackend(Backend):
     """`execute` runs a coroutine with the driver of the client's Transport."""
 
     def __init__(self, runtime: Runtime, timeout: float, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
-        super().__init__(runtime, timeout, _BLOCK_SECONDS)
+        super().__init__(runtime, timeout, _BLOCK_SECONDS, _BLOCK_SECONDS)
         self._execute = execute
         self._call_timeout: Duration | None = None
 
@@ -97,10 +97,12 @@ class HttpBackend(Backend):
     async def invalidate(self, tags: list[str]) -> Exception | None:
         return await self._call(lambda transport: api.invalidate(transport, {"tags": tags}, self._call_timeout))
 
-    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> int | None | Exception:
+    async def acquire_lock(
+        self, name: str, owner: str, ttl_ms: int, wait_ms: int, *, keep_place: bool
+    ) -> int | None | Exception:
         body = {"owner": owner, "ttl_ms": ttl_ms}
         return await self._call(
-            lambda transport: leases.put_lock(transport, name, body, max(0, wait_ms), self._call_timeout)
+            lambda transport: leases.put_lock(transport, name, body, wait_ms, self._call_timeout, keep_place=keep_place)
         )
 
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> int | None | Exception:

@@ -152,10 +152,19 @@ def _lock_request(
 
 
 async def put_lock(
-    transport: Transport, name: str, body: dict[str, Any], wait_ms: int, timeout: Duration | None = None
+    transport: Transport,
+    name: str,
+    body: dict[str, Any],
+    wait_ms: int,
+    timeout: Duration | None = None,
+    *,
+    keep_place: bool = False,
 ) -> int | None:
     """Acquires or renews a lock, and returns its fencing token. Returns None if it has another owner, or was lost."""
     query = f"&wait={wait_ms}ms" if wait_ms else ""
+    if keep_place:
+        query += "&keep_place=true"
+
     request = _lock_request(transport, "PUT", name, query, lambda response: int(response.json()["fence"]), timeout)
     request.is_urgent = "fence" in body
     request.body = encoding.to_json(body)

@@ -22,6 +22,7 @@ _BACKOFF_SECONDS_MAX = 0.4
 class Schedule:
     def __init__(self, origins: Sequence[Origin]) -> None:
         self.origins = origins  # They are in the order of preference.
+        self.preferred: Endpoint | None = None  # It has just responded to a probe, so it precedes that order.
         self._attempts: dict[Endpoint, int] = {}
         self._excluded_until: dict[Endpoint, float] = {}
         self._all_excluded_until = 0.0
@@ -39,8 +40,8 @@ class Schedule:
             for endpoint in origin.endpoints():
                 if not endpoint.is_usable or endpoint.pool.is_closed:
                     continue
-                if not self._attempts and not endpoint.is_avoided(now):  # No other endpoint can rank higher.
-                    return endpoint
+                if not self._attempts and self.preferred in (None, endpoint) and not endpoint.is_avoided(now):
+                    return endpoint  # No other endpoint can rank higher.
                 if (excluded_until := self._excluded_until.get(endpoint, 0)) <= now:
                     allowed.append(endpoint)
                 else:
@@ -48,9 +49,10 @@ class Schedule:
         if not allowed:
             return allowed_at
 
-        def rank(endpoint: Endpoint) -> tuple[int, bool, int, int]:
+        def rank(endpoint: Endpoint) -> tuple[int, bool, int, int, bool]:
             same_name = sum(other.origin.authority == endpoint.origin.authority for other in in_flight)
-            return in_flight.count(endpoint), endpoint.is_avoided(now), same_name, self._attempts.get(endpoint, 0)
+            tries = self._attempts.get(endpoint, 0)
+            return in_flight.count(endpoint), endpoint.is_avoided(now), same_name, tries, endpoint is not self.preferred
 
         best = min(allowed, key=rank)
         if best in self._attempts and now < self._backoff_until:

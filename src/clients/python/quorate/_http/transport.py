@@ -112,7 +112,8 @@ class Transport:
         deadline = monotonic() + min(self.options.call_timeout(request.timeout), _WRITE_SECONDS_MAX) + request.wait
         schedule = self.schedule(request)
         if not self.clock.is_current():
-            await self._share_probe(Schedule(schedule.origins), request.timeout, deadline)
+            # The probe may have passed a silent node that is not avoided yet. A short call cannot do that twice.
+            schedule.preferred = await self._share_probe(Schedule(schedule.origins), request.timeout, deadline)
 
         request.headers["Idempotency-Key"] = secrets.token_hex(16)
         request.headers["X-Quorate-Valid-Until-Ms"] = str(self.clock.time_ms(deadline) + _VALIDITY_MARGIN_MS)
