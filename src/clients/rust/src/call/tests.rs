@@ -422,15 +422,18 @@ fn number_that_json_cannot_represent_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn every_call_of_a_wait_for_a_lock_but_the_last_keeps_the_place() {
     // In the last case, the first response arrives after the end of the wait.
-    for (wait_ms, response_ms, expected) in [
+    for (wait_ms, latency_ms, expected) in [
         (0, 0, &[false][..]),
-        (1000, 1000, &[false]),
-        (2500, 1000, &[true, true, false]),
-        (1100, 1200, &[true, false]),
+        (1000, 0, &[false]),
+        (2500, 0, &[true, true, false]),
+        (1100, 200, &[true, false]),
     ] {
         let wait = Duration::from_millis(wait_ms);
-        let script = move |_: &_| refuse(423, "locked", "not_applied").after_ms(response_ms);
-        let (client, nodes) = FakeNodes::start(&["a"], script);
+        let (client, nodes) = FakeNodes::start(&["a"], move |sent| {
+            let locked = refuse(423, "locked", "not_applied").with("x-quorate-stored", true);
+            let Some((_, rest)) = sent.path.split_once("wait=") else { return locked };
+            locked.after_ms(rest.split_once("ms").unwrap().0.parse::<u64>().unwrap() + latency_ms)
+        });
         assert_eq!(client.acquire_lock("l", "o", 9 * SECOND, wait).await.unwrap(), None);
         assert!(matches!(client.lock("l", 9 * SECOND, wait).await, Err(crate::LockError::Timeout { .. })));
 
