@@ -77,7 +77,8 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<LockGuard, LockError> {
-        let mut acquisition = Acquisition { client: self, name, owner, may_own_lock: false };
+        let mut acquisition =
+            Acquisition { client: self, name, owner, may_own_lock: false, has_place: false };
         let until = after(wait);
         loop {
             let call = LockCall::next(until);
@@ -94,13 +95,14 @@ impl Client {
     }
 }
 
-/// A wait for a lock. If it fails or is cancelled after a call with an unknown outcome, it releases the lock
-/// in the background.
+/// A wait for a lock. If it fails or is cancelled after a call with an unknown outcome, or while it has a
+/// place in the lock's queue, it releases the lock in the background.
 struct Acquisition<'a> {
     client: &'a Client,
     name: &'a str,
     owner: &'a str,
     may_own_lock: bool,
+    has_place: bool,
 }
 
 impl Acquisition<'_> {
@@ -114,6 +116,9 @@ impl Acquisition<'_> {
             Err(error) if error.outcome() == Outcome::Unknown => return Err(error),
             refused => {
                 self.may_own_lock = may_have_owned;
+                if refused.is_ok() {
+                    self.has_place = call.keeps_place;
+                }
                 return refused.map(|_| None);
             }
         };
@@ -130,13 +135,14 @@ impl Acquisition<'_> {
         }
 
         self.may_own_lock = false;
+        self.has_place = false;
         Ok(Some(LockGuard::new(self.client.clone(), lock, ttl, started)))
     }
 }
 
 impl Drop for Acquisition<'_> {
     fn drop(&mut self) {
-        if self.may_own_lock
+        if (self.may_own_lock || self.has_place)
             && let Ok(runtime) = Handle::try_current()
         {
             let (client, name, owner) = (self.client.clone(), self.name.to_owned(), self.owner.to_owned());

@@ -40,7 +40,7 @@ impl OwnedLock {
 pub(crate) struct LockCall {
     wait: Duration,
     /// Whether another call follows a refusal, for which the owner keeps its place in the lock's queue.
-    keeps_place: bool,
+    pub(crate) keeps_place: bool,
 }
 
 impl LockCall {
