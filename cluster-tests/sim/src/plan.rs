@@ -270,6 +270,8 @@ pub struct Plan {
     /// Whether `FLUSHALL` runs between those copies. It deletes the keys of all workloads, so no other one
     /// may run.
     pub flushes_all: bool,
+    /// Whether clients wait in the queues of locks.
+    pub has_lock_waiters: bool,
     /// Whether namespaces are deleted, created and reconfigured.
     pub changes_namespaces: bool,
     /// Which writes are acknowledged before they are on disk.
@@ -329,6 +331,7 @@ impl Plan {
             has_origin: seed.stream("has origin").random_bool(0.3),
             has_idempotent_requests: seed.stream("has idempotent requests").random_bool(0.2),
             flushes_all: false,
+            has_lock_waiters: seed.stream("has lock waiters").random_bool(0.2),
             changes_namespaces: seed.stream("changes namespaces").random_bool(0.3),
             durability: DurabilityMode::None,
             keys: random.random_range(1..=4),

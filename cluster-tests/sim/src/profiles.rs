@@ -6,10 +6,10 @@
 //! writes of many clients in one transaction, called a *commit round*.
 //!
 //! The base plans in `with_profile` are `calm` (the generated plan without its optional extras), `three`
-//! (one group of three voters, and one key of each kind), `quick`, `scripted` and `measured`. A fault that
-//! is listed several times is chosen more often. `timing_ms` is the heartbeat interval and the shortest and
-//! longest election timeout. `pinned_readers` are clients that only read, each at one node, to detect stale
-//! reads.
+//! (one group of three voters, and one key of each kind), `quick`, `scripted`, `waiters` and `measured`. A
+//! fault that is listed several times is chosen more often. `timing_ms` is the heartbeat interval and the
+//! shortest and longest election timeout. `pinned_readers` are clients that only read, each at one node, to
+//! detect stale reads.
 
 use clap::ValueEnum;
 use quorate_checker::history::Consistency;
@@ -80,6 +80,9 @@ pub enum Profile {
     /// Delayed copies of idempotent requests reach different nodes, with paused coordinators, callers
     /// that hang up, `FLUSHALL`, slot migrations, clock jumps, and outages with wrong clocks.
     Idempotency,
+    /// The waiters of locks leave, pause and send copies of their calls, during failovers and slot
+    /// migrations.
+    Locks,
     /// Pipelines of reads, writes and transactions on few keys, with slow links, leader changes and slot
     /// migrations.
     Pipelines,
@@ -163,6 +166,7 @@ impl Profile {
             Self::Failover => "failover",
             Self::Retries => "retries",
             Self::Idempotency => "idempotency",
+            Self::Locks => "locks",
             Self::Pipelines => "pipelines",
             Self::FollowerReads => "follower-reads",
             Self::Chunks => "chunks",
@@ -208,6 +212,7 @@ impl Plan {
             large_value_clients: 0,
             changes_namespaces: false,
             has_idempotent_requests: false,
+            has_lock_waiters: false,
             checks_majority_liveness: false,
             ..self.clone()
         };
@@ -237,6 +242,17 @@ impl Plan {
             faults: Vec::new(),
             clients: 0,
             link: Link { latency_ns: 5 * MS, ..link },
+            ..three.clone()
+        };
+
+        let waiters = Self {
+            has_lock_waiters: true,
+            timing_ms: self.timing_ms,
+            nodes: self.nodes,
+            groups: 2,
+            clients: 1,
+            pause_ns: 200 * MS,
+            snapshot_log: 16 << 10,
             ..three.clone()
         };
 
@@ -287,6 +303,7 @@ impl Plan {
                     replication_factor: 3,
                     checks_majority_liveness: loses_groups,
                     has_idempotent_requests: false,
+                    has_lock_waiters: false,
                     ..self
                 };
                 if loses_groups {
@@ -574,6 +591,29 @@ impl Plan {
                 plan
             }
 
+            // Without failed nodes and links, the progress of the waiters is checked between the faults too.
+            Profile::Locks if seed.0.is_multiple_of(3) => Self {
+                faults: vec![Fault::MoveSlots, Fault::MoveSlots, Fault::Transfer],
+                fault_interval_ns: 1500 * MS,
+                ..waiters
+            },
+
+            Profile::Locks => Self {
+                faults: vec![
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::Transfer,
+                    Fault::Kill,
+                    Fault::Pause,
+                    Fault::IsolateLeader,
+                    Fault::SlowLink,
+                    Fault::Reset,
+                ],
+                fault_interval_ns: self.fault_interval_ns.max(600 * MS),
+                ..waiters
+            },
+
             Profile::Pipelines => Self {
                 faults: vec![
                     Fault::SlowLink,
@@ -747,6 +787,7 @@ mod tests {
             Profile::Failover,
             Profile::Retries,
             Profile::Idempotency,
+            Profile::Locks,
             Profile::Pipelines,
             Profile::FollowerReads,
             Profile::Chunks,

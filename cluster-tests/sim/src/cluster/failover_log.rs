@@ -69,6 +69,11 @@ impl FailoverLog {
         }
     }
 
+    /// Returns whether a node or a link is impaired in this tick, or the cluster has not bootstrapped.
+    pub(crate) fn is_impaired(&self) -> bool {
+        !self.current.is_empty()
+    }
+
     pub(crate) fn check(&self) -> Result<Coverage, Violation> {
         self.timeline.check(&self.requests).map_err(|error| Violation::new("failover", error.to_string()))
     }

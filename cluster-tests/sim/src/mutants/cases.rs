@@ -119,10 +119,12 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ForgetLongerLease, 100, Profile::ChangedTimeouts),
     case(Mutant::UnstoredRefusal, 10, Profile::Idempotency),
     case(Mutant::AcceptExpiredCopy, 10, Profile::Idempotency),
+    case(Mutant::UnstoredReservedRefusal, 20, Profile::Locks),
+    case(Mutant::ReserveForEachWaiter, 20, Profile::Locks),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 29] = [
+pub(super) const PROFILES: [Profile; 30] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -152,6 +154,7 @@ pub(super) const PROFILES: [Profile; 29] = [
     Profile::CoordinatorCrash,
     Profile::Namespaces,
     Profile::StuckVoter,
+    Profile::Locks,
 ];
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod eviction;
 mod final_read;
 mod idempotency;
 pub(crate) mod keys;
+mod locks;
 mod namespaces;
 mod read_through;
 pub(crate) mod redis;
@@ -32,6 +33,7 @@ pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
         Box::new(replication_modes::LossWorkload::new(seed, plan)),
         Box::new(namespaces::NamespaceWorkload::new(seed, plan)),
         Box::new(read_through::OriginWorkload::new(seed, plan)),
+        Box::new(locks::LockWorkload::new(seed, plan)),
         Box::new(idempotency::IdempotencyWorkload::new(seed, plan)),
     ]
 }
