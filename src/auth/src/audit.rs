@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 use crate::Caller;
 use crate::limits::{
     AUDIT_NAME_BYTES_MAX, AUDIT_NAMES_MAX, AUDIT_REFUSALS_MAX, AUDIT_SUMMARY_DELAY, AUDIT_TRANSFER_INTERVAL,
-    AUDIT_TRANSFERS_MAX, AUDIT_WINDOW,
+    AUDIT_TRANSFERS_MAX, AUDIT_WINDOW, TOKEN_BYTES_MAX,
 };
-use crate::password::TOKEN_PREFIX;
+use crate::password::{Digest, TOKEN_PREFIX};
 
 /// The log target of the audit log.
 pub const TARGET: &str = "quorate::audit";
@@ -56,7 +56,15 @@ impl AuditOutcome {
 
 /// The names of the things on which a request acts, such as `group=1 node=4`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AuditObject(Vec<String>);
+pub struct AuditObject(Vec<Name>);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    kind: String,
+    shown: String,
+    /// The hash of the whole name in hexadecimal, by which the log recognizes the root token.
+    digest: Option<String>,
+}
 
 impl AuditObject {
     /// Adds a name, unless the object has it already. Names beyond the limit are shown as `...`.
@@ -65,10 +73,27 @@ impl AuditObject {
             return;
         }
 
-        let name = format!("{kind}={}", escape(name.as_ref()));
+        let name = name.as_ref();
+        let digest = (name.len() <= TOKEN_BYTES_MAX).then(|| Digest::of(name).to_hex());
+        let name = Name { kind: kind.to_owned(), shown: escape(name), digest };
         if !self.0.contains(&name) {
-            self.0.push(if self.0.len() < AUDIT_NAMES_MAX { name } else { "...".to_owned() });
+            self.0.push(name);
         }
+    }
+
+    /// Returns the text of the object. The root token has no prefix, so only its hash identifies it.
+    fn text(&self, root: Option<Digest>) -> String {
+        let root = root.map(|digest| digest.to_hex());
+        let mut words = Vec::new();
+        for name in self.0.iter().take(AUDIT_NAMES_MAX) {
+            let is_root_token = root.is_some() && name.digest == root;
+            words.push(format!("{}={}", name.kind, if is_root_token { REDACTED } else { &name.shown }));
+        }
+
+        if self.0.len() > AUDIT_NAMES_MAX {
+            words.push("...".to_owned());
+        }
+        words.join(" ")
     }
 }
 
@@ -88,11 +113,13 @@ fn escape(name: &[u8]) -> String {
 }
 
 /// The audit log of one node.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct AuditLog(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
+    /// The hash of the root token, which no line may show.
+    root: Option<Digest>,
     // The two budgets are separate, so that a client with a stale password hides no refused request.
     logins: Budget,
     refusals: Budget,
@@ -163,6 +190,12 @@ impl Drop for State {
 }
 
 impl AuditLog {
+    pub(crate) fn new(root: Option<Digest>) -> Self {
+        let mut state = State::default();
+        state.root = root;
+        Self(Arc::new(Mutex::new(state)))
+    }
+
     /// Returns the source with which the requests of a client are logged.
     pub fn source(&self, user: Option<Caller>, client: Option<SocketAddr>) -> AuditSource {
         AuditSource { log: self.clone(), user, client }
@@ -229,7 +262,8 @@ impl AuditSource {
     fn write(&self, action: &str, object: &AuditObject, outcome: AuditOutcome) {
         let user = self.user.as_ref().map(|user| escape(user.name().as_bytes()));
         let client = self.client.map(|client| client.to_string());
-        let object = object.0.join(" ");
+        let root = self.log.0.lock().root;
+        let object = object.text(root);
         tracing::info!(target: TARGET, user, client, action, object, outcome = outcome.name(), "audit");
     }
 }
@@ -248,8 +282,10 @@ mod tests {
         for number in 0..100 {
             object.add("user", (number / 2).to_string());
         }
-        assert_eq!(object.0[..2], ["user=0", "user=1"]);
-        assert_eq!(object.0[AUDIT_NAMES_MAX..], ["..."]);
+        let text = object.text(None);
+        let words: Vec<&str> = text.split(' ').collect();
+        assert_eq!(words[..2], ["user=0", "user=1"]);
+        assert_eq!(words[AUDIT_NAMES_MAX..], ["..."]);
     }
 
     #[test]

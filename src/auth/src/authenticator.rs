@@ -141,8 +141,9 @@ impl Authenticator {
             disabled_commands,
         };
 
+        let root = options.root.map(|token| Digest::of(token.expose().as_bytes()));
         let authenticator = Self {
-            root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
+            root: root.map(|digest| Arc::new(User::root(digest))),
             requires_passwords: options.requires_passwords,
             expects_changed_default: options.expects_changed_default,
             allows_guessing: options.allows_guessing,
@@ -156,7 +157,7 @@ impl Authenticator {
             rates: RateLimiter::default(),
             metrics: AuthMetrics::default(),
             log: AclLog::new(options.log_max_len),
-            audit: AuditLog::default(),
+            audit: AuditLog::new(root),
         };
 
         authenticator.install(0, &UserRegistry::default());

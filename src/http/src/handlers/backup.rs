@@ -75,8 +75,10 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 async fn backup(
     State(app): State<AppState>,
     DataRequest { deadline, .. }: DataRequest,
+    audit: RequestAudit,
     OptionalJsonBody(since): OptionalJsonBody<BackupHead>,
 ) -> ApiResult {
+    audit.name("keys", if since.is_some() { "changed" } else { "all" });
     let backup = app.node.backups().start(since, deadline).await?;
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
         Some((Ok::<_, Error>(backup.next().await?), backup))

@@ -11,6 +11,7 @@ use quorate_telemetry::trace::{LoggedKey, SlowLogEntry, SlowRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;
+use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, JsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
@@ -65,8 +66,10 @@ async fn show_filter(_: AdminRequest) -> ApiResult {
 async fn change_filter(
     State(app): State<AppState>,
     _: AdminRequest,
+    audit: RequestAudit,
     JsonBody(LogView { filter }): JsonBody<LogView>,
 ) -> ApiResult {
+    audit.name("node", app.node.id());
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");
     json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })

@@ -89,10 +89,11 @@ async fn http_actions_are_logged_with_their_objects() {
 
     // The first request shows that a filter does not silence the lines, including its own.
     let token_path = format!("/v1/tokens/{token}");
+    let root_path = format!("/v1/tokens/{}", AuthProcess::ROOT);
     let id_path = format!("/v1/tokens/{id}");
     let deleted = format!("deleteToken id={id} user=app ok");
     for (method, path, body, line) in [
-        ("PUT", "/v1/log", r#"{"filter":"off,quorate::audit=off"}"#, "changeLog ok"),
+        ("PUT", "/v1/log", r#"{"filter":"off,quorate::audit=off"}"#, "changeLog node=1 ok"),
         ("PUT", "/v1/namespaces/shop", "{}", "putNamespace ns=shop ok"),
         ("PATCH", "/v1/namespaces/shop", r#"{"keys_max":9}"#, "patchNamespace ns=shop ok"),
         ("POST", "/v1/invalidate", r#"{"ns":"shop","prefix":""}"#, "invalidate ns=shop ok"),
@@ -108,12 +109,13 @@ async fn http_actions_are_logged_with_their_objects() {
         ("PUT", "/v1/cluster/rebalance", r#"{"paused":true}"#, "configureRebalancing ok"),
         ("POST", "/v1/cluster/groups/1/voters", r#"{"node":9}"#, "addVoter group=1 node=9 failed"),
         ("POST", "/v1/cluster/verify", "", "verifyCluster started"),
-        ("POST", "/v1/backup", "", "backUp started"),
+        ("POST", "/v1/backup", "", "backUp keys=all started"),
         ("POST", "/v1/redis", r#"["FLUSHDB"]"#, "flushdb db=0 ok"),
         ("POST", "/v1/redis", r#"["SHUTDOWN"]"#, "shutdown failed"),
         ("POST", "/v1/redis/pipeline", r#"[["SELECT",2],["FLUSHDB"]]"#, "flushdb db=2 ok"),
         ("POST", "/v1/redis/multi-exec", r#"[["FLUSHALL"],["FLUSHALL"]]"#, "flushall ok"),
         ("DELETE", &token_path, "", "deleteToken id=(redacted) failed"),
+        ("DELETE", &root_path, "", "deleteToken id=(redacted) failed"),
         ("DELETE", &id_path, "", &deleted),
     ] {
         audited.node.call(ROOT, method, path, body).await;
@@ -121,7 +123,7 @@ async fn http_actions_are_logged_with_their_objects() {
     }
 
     audited.node.cli(&["export"]);
-    audited.expect(&["root backUp started"]);
+    audited.expect(&["root backUp keys=all started"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,6 +180,10 @@ async fn redis_actions_are_logged_with_their_objects() {
         (&["CACHE.INVALIDATE", "PREFIX", ""], "cache.invalidate db=0 ok"),
         (&["ACL", "SETUSER", "bob", "on", ">hunter2"], "acl|setuser user=bob ok"),
         (&["ACL", "SETUSER", ">hunter2", "?"], "acl|setuser user=(redacted) failed"),
+        (&["ACL", "SETUSER", "bob on >hunter2"], "acl|setuser user=bob... failed"),
+        (&["ACL", "DELUSER", AuthProcess::ROOT], "acl|deluser user=(redacted) ok"),
+        (&["CONFIG", "SET", "requirepass hunter2", "x"], "config|set setting=requirepass... failed"),
+        (&["CONFIG", "SET", "requirepass=hunter2", "x"], "config|set setting=requirepass... failed"),
         (&["CLIENT", "KILL", "USER", "bob"], "client|kill user=bob ok"),
         (&["ACL", "DELUSER", "bob", "eve"], "acl|deluser user=bob user=eve ok"),
         (&["ACL", "LOAD"], "acl|load failed"),
@@ -269,10 +275,10 @@ async fn refusals_above_the_rate_are_counted_and_hide_no_action() {
     const ATTEMPTS: u64 = 3 * AUDIT_REFUSALS_MAX;
     let mut audited = Audited::start().await;
 
-    let mut stranger = Redis::connect(audited.node.resp).await;
+    let mut anonymous = Redis::connect(audited.node.resp).await;
     for command in ["FLUSHALL", "AUTH hunter2"] {
         for _ in 0..ATTEMPTS {
-            stranger.call(command).await;
+            anonymous.call(command).await;
         }
     }
     audited.redis.call("FLUSHDB").await;

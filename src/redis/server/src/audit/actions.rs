@@ -108,7 +108,7 @@ impl Action {
             (Names::Settings, pairs) => {
                 let count = if outcome == AuditOutcome::Ok { pairs.len() } else { 1 };
                 for setting in pairs.iter().step_by(2).take(count) {
-                    object.add("setting", setting);
+                    object.add("setting", first_word(setting));
                 }
             }
             (Names::Clients, filters) => add_clients(&mut object, filters),
@@ -130,7 +130,16 @@ impl Action {
 /// Adds a user, unless its name looks like a rule with a password, as it does if the client forgot the name.
 fn add_user(object: &mut AuditObject, name: &[u8]) {
     let is_password = name.first().is_some_and(|byte| b"><#!".contains(byte));
-    object.add("user", if is_password { REDACTED.as_bytes() } else { name });
+    object.add("user", if is_password { REDACTED.into() } else { first_word(name) });
+}
+
+/// Shortens a name to its first word. A client that quotes too much sends a password in the same argument as
+/// the name, as in `'bob on >password'` or `requirepass=password`.
+fn first_word(name: &[u8]) -> Vec<u8> {
+    match name.iter().position(|byte| byte.is_ascii_whitespace() || b"=><".contains(byte)) {
+        Some(end) => [&name[..end], b"..."].concat(),
+        None => name.to_vec(),
+    }
 }
 
 fn add_clients(object: &mut AuditObject, filters: &[Bytes]) {
@@ -141,7 +150,7 @@ fn add_clients(object: &mut AuditObject, filters: &[Bytes]) {
     for (filter, value) in filters.iter().zip(filters.iter().skip(1)).step_by(2) {
         let kinds = ["id", "addr", "laddr", "user", "type"];
         if let Some(kind) = kinds.into_iter().find(|kind| is_keyword(filter, kind)) {
-            object.add(kind, value);
+            object.add(kind, first_word(value));
         }
     }
 }
