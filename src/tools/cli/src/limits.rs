@@ -45,6 +45,8 @@ pub const RESERVED_DESCRIPTORS: usize = 1024;
 pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;
 /// How often `quorate lock` checks its command and its lock. It polls because timers do not count a suspend.
 pub const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+/// How long `quorate lock` still tries to release its lock after the TTL has ended.
+pub const LOCK_RELEASE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The shortest TTL of `quorate lock`. A shorter one would leave too little time for a renewal.
 pub const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
 /// `quorate lock` sends SIGTERM when the TTL divided by this number remains. A renewal starts after a third

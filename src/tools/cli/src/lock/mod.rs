@@ -20,11 +20,11 @@ use quorate_cli_io::output::{print_if_terminal, warn};
 use quorate_client::{Client, LockError, LockGuard};
 use quorate_config::{ConfigError, units};
 use quorate_runtime::{clock, random};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::process_group::ProcessGroup;
 use self::signals::ForwardedSignals;
-use crate::limits::{LOCK_CHECK_INTERVAL, LOCK_GRACE_DIVISOR, LOCK_TTL_MIN};
+use crate::limits::{LOCK_CHECK_INTERVAL, LOCK_GRACE_DIVISOR, LOCK_RELEASE_DELAY_MAX, LOCK_TTL_MIN};
 
 /// The environment variable in which the command receives the fencing token.
 const FENCE_VARIABLE: &str = "QUORATE_FENCE";
@@ -63,21 +63,28 @@ pub(crate) async fn run(session: ApiSession, args: LockArgs) -> Result<(), Failu
 
     // No process of the command is left when `execute` returns, so the lock can be released.
     let ended = execute(&args, &guard, &mut signals).await;
-    let released = guard.release().await;
+    let released = release(guard).await;
 
     match (ended?, released) {
-        (Ended::LockLost, Err(LockError::Client(refusal))) => Err(lost(&args, &refusal.to_string())),
+        (Ended::LockLost, Some(Err(LockError::Client(refusal)))) => Err(lost(&args, &refusal.to_string())),
         (Ended::LockLost, _) => Err(lost(&args, "it was deleted, or no renewal succeeded in time")),
-        (Ended::Exited(status), Err(LockError::Lost(_))) => {
+        (Ended::Exited(status), Some(Err(LockError::Lost(_)))) => {
             Err(lost(&args, &format!("it was gone when the command ended with {status}")))
         }
         (Ended::Exited(status), released) => {
-            if let Err(error) = released {
+            if let Some(Err(error)) = released {
                 warn(&format!("the lock {:?} ends after its TTL at the latest: {error}", args.name));
             }
             std::process::exit(status.code().or(status.signal().map(status_of_signal)).unwrap_or(1))
         }
     }
+}
+
+/// Releases the lock. Returns `None` if the cluster has not responded soon after the end of the TTL, when the
+/// lock expires anyway.
+async fn release(guard: LockGuard) -> Option<Result<(), LockError>> {
+    let deadline = guard.valid_until().max(Instant::now()) + LOCK_RELEASE_DELAY_MAX;
+    timeout_at(deadline, guard.release()).await.ok()
 }
 
 /// Returns the status by which a shell reports that a signal has ended a process.
