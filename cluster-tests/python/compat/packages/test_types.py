@@ -10,4 +10,4 @@ def test_python(python, python_tests):
 
 def test_node(node_tests):
     flags = ["--strict", "--noEmit", "--module", "nodenext", "--target", "es2022"]
-    run("node_modules/.bin/tsc", *flags, "test/usage.ts", "test/usage.cts", cwd=node_tests)
+    run("node_modules/.bin/tsc", *flags, "test/usage.ts", "test/usage.cts", "test/stores.ts", cwd=node_tests)
