@@ -1,76 +1,214 @@
-"""Tests of `get_or_set` that Django lacks. Its asynchronous cache tests cover only the dummy backend.
+"""Tests of the cache backend and the session engine that Django lacks.
 
-On a miss, `QuorateCache` takes a fill lease, so that only one caller computes ("loads") the default and stores
-("fills") it. A write to the key revokes the lease. The other callers wait for the value.
+Django's asynchronous cache tests cover only the dummy backend, so each cache test here runs with both kinds of method.
 """
 
+import hashlib
+import os
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 from unittest import mock
 
-import redis
 from asgiref.sync import async_to_sync
 from django.conf import settings
-from django.core.cache import CacheKeyWarning, cache
-from django.test import SimpleTestCase
+from django.contrib.sessions.backends.base import CreateError, UpdateError
+from django.core.cache import CacheKeyWarning, cache, caches
+from django.core.exceptions import ImproperlyConfigured
+from django.test import SimpleTestCase, ignore_warnings, override_settings
 
-from quorate import CacheUnavailable
+import quorate
+from quorate._read import Read
 from quorate.django import QuorateCache
+from quorate.django_sessions import SessionStore
 
 CALLERS = 20
-DEADLINE_SECONDS = 10
+DEADLINE_SECONDS = 30
+UNREACHABLE = "127.0.0.1:1"
+DEFAULT = settings.CACHES["default"]
+
+client = quorate.Client(DEFAULT["LOCATION"], **DEFAULT["OPTIONS"])
 
 
-def backend(location=settings.CACHES["default"]["LOCATION"], **options):
-    return QuorateCache(location, {"QUORATE": options})
+def configuration(location=DEFAULT["LOCATION"], **options):
+    return DEFAULT | {"LOCATION": location, "OPTIONS": DEFAULT["OPTIONS"] | options}
 
 
-class GetOrSetTests(SimpleTestCase):
+def backend(location=DEFAULT["LOCATION"], **options):
+    return QuorateCache(location, configuration(location, **options))
+
+
+def concurrently(function):
+    with ThreadPoolExecutor(CALLERS) as pool:
+        return list(pool.map(function, range(CALLERS)))
+
+
+class ConfigurationTests(SimpleTestCase):
+    def test_threads_share_one_client_which_survives_close(self):
+        def use_and_close(_):
+            instance = caches.create_connection("default")
+            instance.get("key")
+            instance.close()
+            return instance._client
+
+        self.assertEqual(set(concurrently(use_and_close)), {cache._client})
+        self.assertIsNot(backend(timeout=1)._client, cache._client)
+
+    def test_forked_process_uses_the_cache(self):
+        cache.set("forks", 0)
+        if (child := os.fork()) == 0:
+            try:
+                cache.incr("forks")
+            finally:
+                os._exit(0)
+
+        os.waitpid(child, 0)
+        self.assertEqual(cache.incr("forks"), 2)
+
+    def test_location_can_be_one_string(self):
+        self.assertIs(backend(", ".join(DEFAULT["LOCATION"]))._client, cache._client)
+
+    def test_prefix_that_could_match_a_lock_is_refused(self):
+        for option in ("prefix", "session_prefix"):
+            for prefix in ("", "l", "lock", "lock:", "lock:x", None, b"app:"):
+                with self.subTest(option=option, prefix=prefix):
+                    with self.assertRaisesMessage(ImproperlyConfigured, f"invalid {option} {prefix!r}"):
+                        backend(**{option: prefix})
+        backend(prefix="locks:")
+
+    def test_invalid_options_are_refused(self):
+        for name, value in {"ttl": 1, "absent_ttl": 1, "serializer": None, "MAX_ENTRIES": 1, "timeout": -1}.items():
+            with self.subTest(name), self.assertRaisesMessage(ImproperlyConfigured, name):
+                backend(**{name: value})
+        with self.assertRaisesMessage(ImproperlyConfigured, "redis://"):
+            backend("redis://127.0.0.1:7270")
+
+
+class CacheTests(SimpleTestCase):
     def setUp(self):
         self.key = uuid.uuid4().hex
 
-    def get_or_set(self, *arguments, using=cache, **options):
-        return using.get_or_set(*arguments, **options)
+    def call(self, method, *arguments, using=cache, **options):
+        return getattr(using, method)(*arguments, **options)
 
-    def ttl(self):
-        return cache._cache.get_client().ttl(cache.make_key(self.key))
+    def ttl_ms(self):
+        return client.get(f"django:cache::1:{self.key}").expires_in_ms
 
-    def test_concurrent_calls_cause_one_load_and_wait_on_no_connection(self):
-        loading = threading.Event()
-        missed = threading.Semaphore(0)
-        loads, commands = [], []
-        execute = redis.Redis.execute_command
+    def test_one_concurrent_add_succeeds(self):
+        added = concurrently(lambda number: self.call("add", self.key, number))
+        self.assertEqual(added.count(True), 1)
+        self.assertEqual(cache.get(self.key), added.index(True))
 
-        def report_miss(client, *command, **options):
-            commands.append(command)
-            reply = execute(client, *command, **options)
-            # CACHE.GET returns neither a value nor a fill token if another caller is already loading the
-            # key.
-            if reply == [None, None]:
-                missed.release()
-            return reply
+    def test_concurrent_increments_are_atomic_and_keep_the_ttl(self):
+        cache.set(self.key, 0, None)
+        self.assertCountEqual(concurrently(lambda _: self.call("incr", self.key)), range(1, CALLERS + 1))
+        self.assertCountEqual(concurrently(lambda _: self.call("decr", self.key)), range(CALLERS))
+        self.assertIsNone(self.ttl_ms())
+
+    def test_failed_increment_changes_nothing(self):
+        with self.assertRaises(ValueError):
+            self.call("incr", self.key)
+        self.assertFalse(self.call("has_key", self.key))
+
+        for value, error in [("1", TypeError), (True, TypeError), (2**63, TypeError), (2**63 - 1, quorate.Refused)]:
+            with self.subTest(value):
+                cache.set(self.key, value)
+                with self.assertRaises(error):
+                    self.call("incr", self.key)
+                self.assertEqual(cache.get(self.key), value)
+
+    def test_values_keep_their_types(self):
+        for value in (0, -(2**63), 2**63, 10**30, True, 1.0, float("inf"), "1", b"1", b"", None, {1: (2,)}):
+            with self.subTest(value):
+                cache.delete(self.key)
+                loaded = self.call("get_or_set", self.key, value)
+                results = [loaded, self.call("get", self.key, "missing"), self.call("get_or_set", self.key, "other")]
+                self.assertEqual(list(map(repr, results)), [repr(value)] * 3)
+
+    @ignore_warnings(category=CacheKeyWarning)
+    def test_many_methods_take_any_keys_and_large_values(self):
+        keys = ["", "..", "a/../b", "{tag}", "%2F?#", "\0\r\n", "清", "k" * 5000, -7, *map(str, range(1500))]
+        values = {key: repr(key) for key in keys} | {"large": bytes(1 << 20)}
+
+        self.assertEqual(self.call("set_many", values, version=3), [])
+        self.assertEqual(self.call("get_many", values, version=3), values)
+        self.assertEqual([self.call("get", key, version=3) for key in keys[:9]], list(map(repr, keys[:9])))
+
+        self.call("delete_many", iter(values), version=3)
+        self.assertEqual(self.call("get_many", values, version=3), {})
+
+    def test_many_methods_send_one_request(self):
+        attempts = []
+        counted = backend(on_attempt=lambda attempt: attempts.append(attempt.kind))
+        counted.set(self.key, 0)
+
+        for method in ("set_many", "get_many", "delete_many"):
+            attempts.clear()
+            self.call(method, {"a": 1, "b": 2}, using=counted)
+            self.assertEqual(attempts.count("first"), 1, method)
+
+    def test_version_can_be_incremented(self):
+        cache.set(self.key, "value")
+        self.assertEqual(self.call("incr_version", self.key), 2)
+        self.assertEqual([cache.get(self.key, version=version) for version in (1, 2)], [None, "value"])
+
+    def test_timeouts(self):
+        for method in ("set", "add", "get_or_set"):
+            with self.subTest(method):
+                for timeout in (0, -1):
+                    self.call(method, self.key, "value", timeout)
+                    self.assertNotIn(self.key, cache)
+
+                self.call(method, self.key, "value", None)
+                self.assertIsNone(self.ttl_ms())
+                cache.delete(self.key)
+
+                for arguments, seconds in [((), cache.default_timeout), ((10**12,), 10**9)]:
+                    self.call(method, self.key, "value", *arguments)
+                    self.assertAlmostEqual(self.ttl_ms() / 1000, seconds, delta=DEADLINE_SECONDS)
+                    cache.delete(self.key)
+
+                self.call(method, uuid.uuid4().hex, "value", 1e-9)
+
+    def test_timeout_zero_keeps_an_existing_value_in_add_and_get_or_set(self):
+        cache.set(self.key, "old")
+        self.assertIs(self.call("add", self.key, "new", 0), False)
+        self.assertEqual(self.call("get_or_set", self.key, "new", 0), "old")
+
+    def test_clear_removes_only_its_prefix(self):
+        other, session = backend(prefix="other:"), SessionStore()
+        session.create()
+        other.set(self.key, "kept")
+        cache.set(self.key, "removed")
+
+        with client.lock(self.key) as lock:
+            self.call("clear")
+            lock.set(self.key, "the lock still has its owner")
+
+        self.assertEqual([cache.get(self.key), other.get(self.key)], [None, "kept"])
+        self.assertTrue(session.exists(session.session_key))
+
+    def test_concurrent_get_or_set_computes_one_default(self):
+        waiting = threading.Semaphore(0)
+        loads = []
+        wait_for = Read._wait_for
+
+        def report_wait(*arguments):
+            waiting.release()
+            return wait_for(*arguments)
 
         def load():
             loads.append(1)
-            loading.set()
             for _ in range(CALLERS - 1):
-                self.assertTrue(missed.acquire(timeout=DEADLINE_SECONDS))
+                self.assertTrue(waiting.acquire(timeout=DEADLINE_SECONDS))
             return "value"
 
-        def call():
-            return self.get_or_set(self.key, load, using=backend())
-
-        with mock.patch.object(redis.Redis, "execute_command", report_miss), ThreadPoolExecutor(CALLERS) as pool:
-            calls = [pool.submit(call)]
-            self.assertTrue(loading.wait(DEADLINE_SECONDS))
-            calls += [pool.submit(call) for _ in range(CALLERS - 1)]
-            self.assertEqual([future.result() for future in calls], ["value"] * CALLERS)
+        with mock.patch.object(Read, "_wait_for", report_wait):
+            self.assertEqual(concurrently(lambda _: self.call("get_or_set", self.key, load)), ["value"] * CALLERS)
         self.assertEqual(len(loads), 1)
-        # The last callers to miss may be overtaken by the fill. Without shared loads, all would wait at the server.
-        self.assertLess(sum("WAIT" in command for command in commands), CALLERS - 1)
 
-    def test_writes_during_the_load_reject_its_result(self):
+    def test_writes_during_get_or_set_reject_its_result(self):
         writes = {
             "delete": (lambda key: cache.delete(key), None),
             "delete_many": (lambda key: cache.delete_many([key, "other"]), None),
@@ -88,54 +226,132 @@ class GetOrSetTests(SimpleTestCase):
                     write(key)
                     return "stale"
 
-                self.assertEqual(self.get_or_set(key, load), "stale")
+                self.assertEqual(self.call("get_or_set", key, load), "stale")
                 self.assertEqual(cache.get(key), stored)
 
     def test_default_may_get_or_set_the_same_key(self):
-        with mock.patch("quorate._read.Read._wait_for", side_effect=AssertionError("the call waits for itself")):
-            self.assertEqual(self.get_or_set(self.key, lambda: cache.get_or_set(self.key, "inner")), "inner")
+        with mock.patch.object(Read, "_wait_for", side_effect=AssertionError("the call waits for itself")):
+            self.assertEqual(self.call("get_or_set", self.key, lambda: cache.get_or_set(self.key, "inner")), "inner")
         self.assertEqual(cache.get(self.key), "inner")
 
-    def test_none_is_a_value(self):
-        self.assertIsNone(self.get_or_set(self.key, lambda: None))
-        self.assertIsNone(cache.get(self.key, "missing"))
-        self.assertIsNone(self.get_or_set(self.key, "other"))
-
-    def test_integers_can_be_incremented(self):
-        self.assertEqual(self.get_or_set(self.key, 41), 41)
+    def test_integer_from_get_or_set_can_be_incremented(self):
+        self.assertEqual(self.call("get_or_set", self.key, 41), 41)
         cache.incr(self.key)
-        self.assertEqual(self.get_or_set(self.key, 0), 42)
+        self.assertEqual(self.call("get_or_set", self.key, 0), 42)
 
-    def test_timeouts(self):
-        for timeout in (0, -1):
-            self.assertEqual(self.get_or_set(self.key, "value", timeout), "value")
-            self.assertNotIn(self.key, cache)
-        self.get_or_set(self.key, "value", None)
-        self.assertEqual(self.ttl(), -1)
-        cache.delete(self.key)
-        self.get_or_set(self.key, "value")
-        self.assertAlmostEqual(self.ttl(), cache.default_timeout, delta=DEADLINE_SECONDS)
-
-    def test_versions_are_separate(self):
-        self.assertEqual([self.get_or_set(self.key, version, version=version) for version in (1, 2)], [1, 2])
-        self.assertEqual(cache.get(self.key, version=2), 2)
-
-    def test_keys_are_validated(self):
+    def test_get_or_set_validates_its_key(self):
         with self.assertWarns(CacheKeyWarning):
-            self.get_or_set(f"{self.key} with spaces", 1)
+            self.call("get_or_set", f"{self.key} with spaces", 1)
 
-    def test_caller_runs_its_own_default_after_waiting(self):
-        # This takes the key's fill lease, the exclusive right to load it, as another process would.
-        cache._cache.get_client().execute_command("CACHE.GET", cache.make_key(self.key), "FILL", 60_000)
-        self.assertEqual(self.get_or_set(self.key, "own", using=backend(wait=0.05)), "own")
-        self.assertNotIn(self.key, cache)
+    def test_caller_computes_its_own_default_after_waiting(self):
+        def load():
+            # This backend has other options, and therefore its own client, as another process would.
+            self.assertEqual(self.call("get_or_set", self.key, "own", using=backend(wait=0.05)), "own")
+            self.assertNotIn(self.key, cache)
+            return "slow"
+
+        self.assertEqual(cache.get_or_set(self.key, load), "slow")
 
     def test_unreachable_cache_raises_or_fails_open(self):
-        with self.assertRaises(CacheUnavailable):
-            self.get_or_set(self.key, 1, using=backend("redis://127.0.0.1:1"))
-        self.assertEqual(self.get_or_set(self.key, 1, using=backend("redis://127.0.0.1:1", fail_open=True)), 1)
+        with self.assertRaises(quorate.CacheUnavailable):
+            self.call("get_or_set", self.key, 1, using=backend(UNREACHABLE, timeout=0.1))
+
+        failing_open = backend(UNREACHABLE, timeout=0.1, fail_open=True)
+        self.assertEqual(self.call("get_or_set", self.key, 1, using=failing_open), 1)
+        with self.assertRaises(quorate.CacheUnavailable):
+            self.call("get", self.key, using=failing_open)
 
 
-class AsyncGetOrSetTests(GetOrSetTests):
-    def get_or_set(self, *arguments, using=cache, **options):
-        return async_to_sync(using.aget_or_set)(*arguments, **options)
+class AsyncCacheTests(CacheTests):
+    def call(self, method, *arguments, using=cache, **options):
+        return async_to_sync(getattr(using, f"a{method}"))(*arguments, **options)
+
+
+def logged_in(store=SessionStore):
+    session = store()
+    session["user"] = "ann"
+    session.save()
+    return session
+
+
+class SessionTests(SimpleTestCase):
+    def test_cluster_has_only_a_hash_of_the_session_id(self):
+        prefix = f"{uuid.uuid4().hex}:"
+        with override_settings(CACHES={"own": configuration(session_prefix=prefix)}, SESSION_CACHE_ALIAS="own"):
+            session_id = logged_in().session_key
+
+        [entry] = client.scan(prefix)
+        self.assertEqual(entry.key, prefix + hashlib.sha256(session_id.encode()).hexdigest())
+        self.assertNotIn(session_id, entry.value)
+        self.assertAlmostEqual(entry.expires_in_ms / 1000, settings.SESSION_COOKIE_AGE, delta=DEADLINE_SECONDS)
+
+    def survives_logout_during_save(self, engine):
+        """Logs out as soon as the first request of a save has ended, and returns whether the session exists then."""
+        store = import_module(engine).SessionStore
+        logouts = []
+
+        def log_out(attempt):
+            if logouts and isinstance(attempt.result, int):
+                logouts.pop().flush()
+
+        session_id = logged_in(store).session_key
+        other_request = store(session_id)
+        with override_settings(CACHES={"default": configuration(on_attempt=log_out)}):
+            session = store(session_id)
+            session["visits"] = 1
+            session.save()
+
+            logouts.append(other_request)
+            session.save()
+        self.assertFalse(logouts)
+        return store().exists(session_id)
+
+    def test_logout_during_a_save_is_not_undone(self):
+        self.assertFalse(self.survives_logout_during_save("quorate.django_sessions"))
+        # Django's engine checks and writes in two requests, which shows that this test can detect the race.
+        self.assertTrue(self.survives_logout_during_save("django.contrib.sessions.backends.cache"))
+
+    def test_new_session_id_does_not_undo_a_logout(self):
+        for cycle in (SessionStore.cycle_key, async_to_sync(SessionStore.acycle_key)):
+            session = logged_in()
+            SessionStore(session.session_key).flush()
+
+            cycle(session)
+            session.save()
+            self.assertEqual(SessionStore(session.session_key).load(), {})
+
+    def test_destroyed_session_cannot_be_saved(self):
+        unloaded, expired = SessionStore(logged_in().session_key), logged_in()
+        expired.set_expiry(-1)
+        for session in (unloaded, expired):
+            SessionStore(session.session_key).flush()
+            with self.assertRaises(UpdateError):
+                session.save()
+
+    def test_expiry_in_the_past_ends_the_session(self):
+        session = logged_in()
+        session.set_expiry(-1)
+        session.save()
+        self.assertFalse(session.exists(session.session_key))
+
+    def test_create_does_not_replace_a_session(self):
+        with self.assertRaises(CreateError):
+            SessionStore(logged_in().session_key).save(must_create=True)
+
+    def test_outage_is_an_error_and_no_logout(self):
+        with override_settings(CACHES={"default": configuration(UNREACHABLE, timeout=0.1)}):
+            session = SessionStore("a-session-id")
+            with self.assertRaises(quorate.CacheUnavailable):
+                session.load()
+        self.assertEqual(session.session_key, "a-session-id")
+
+    def test_unsuitable_cache_is_refused(self):
+        unsuitable = {
+            "SESSION_CACHE_ALIAS": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
+            "'django:'": configuration(prefix="django:"),
+            "'django:cache:s'": configuration(session_prefix="django:cache:s"),
+            "'django:session:c'": configuration(prefix="django:session:c"),
+        }
+        for message, configured in unsuitable.items():
+            with override_settings(CACHES={"default": configured}):
+                self.assertRaisesMessage(ImproperlyConfigured, message, SessionStore)

@@ -1,0 +1,104 @@
+# Django has no type annotations, unless django-stubs is installed.
+# mypy: disable-error-code="import-untyped, import-not-found, misc"
+"""A session engine for Django, which uses the client of the QuorateCache that SESSION_CACHE_ALIAS names.
+
+No request can bring back a session that another has destroyed, because every write of a session is conditional.
+"""
+
+import contextlib
+import hashlib
+from typing import Any
+
+from django.conf import settings
+from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+from django.core.cache import caches
+from django.core.exceptions import ImproperlyConfigured
+
+from . import Refused
+from .django import QuorateCache, _in_thread, _overlap, _ttl
+
+
+class SessionStore(SessionBase):
+    _session_key: str | None
+
+    def __init__(self, session_key: str | None = None) -> None:
+        super().__init__(session_key)
+
+        cache = caches[settings.SESSION_CACHE_ALIAS]
+        if not isinstance(cache, QuorateCache):
+            raise ImproperlyConfigured(
+                f"invalid SESSION_CACHE_ALIAS {settings.SESSION_CACHE_ALIAS!r}: its backend is {type(cache).__name__}; "
+                "name a cache whose backend is quorate.django.QuorateCache"
+            )
+        if _overlap(cache._prefix, cache._session_prefix):
+            raise ImproperlyConfigured(
+                f"invalid prefix {cache._prefix!r} with session_prefix {cache._session_prefix!r}: "
+                "neither may begin with the other, so that the cache cannot change or clear sessions"
+            )
+
+        self._client = cache._client
+        self._prefix = cache._session_prefix
+
+    def _key(self, session_key: str) -> str:
+        # Keys appear in logs and backups, so a key must not be usable as a cookie.
+        return self._prefix + hashlib.sha256(session_key.encode()).hexdigest()
+
+    def exists(self, session_key: str | None) -> bool:
+        return session_key is not None and self._client.get(self._key(session_key)) is not None
+
+    def load(self) -> Any:
+        # An outage raises, because treating it as a missing session would log the user out.
+        if self.session_key and (entry := self._client.get(self._key(self.session_key))):
+            return self.decode(entry.value)
+
+        self._session_key = None
+        return {}
+
+    def create(self) -> None:
+        while True:
+            self._session_key = self._get_new_session_key()
+            with contextlib.suppress(CreateError):
+                self.save(must_create=True)
+                self.modified = True
+                return
+
+    def save(self, must_create: bool = False) -> None:
+        if self.session_key is None:
+            return self.create()
+
+        # The key is computed first, because loading a session that has been destroyed resets `session_key`.
+        key = self._key(self.session_key)
+        data = self.encode(self._get_session(no_load=must_create))
+
+        # A session whose expiry time has passed is not stored.
+        if not (ttl := _ttl(self.get_expiry_age())):
+            if not must_create and not self._client.delete(key):
+                raise UpdateError
+            return
+
+        try:
+            self._client.set(key, data, ttl=ttl, if_absent=must_create, if_present=not must_create)
+        except Refused as refusal:
+            if refusal.type in ("version-mismatch", "miss"):
+                raise (CreateError if must_create else UpdateError) from refusal
+            raise
+
+    def delete(self, session_key: str | None = None) -> None:
+        if session_key := self.session_key if session_key is None else session_key:
+            self._client.delete(self._key(session_key))
+
+    def cycle_key(self) -> None:
+        """Gives the session a new id. It starts empty if another request has destroyed it since it was loaded.
+
+        Django's implementation copies the data regardless, which would undo a logout.
+        """
+        self._get_session()
+        if self.session_key and not self._client.delete(self._key(self.session_key)):
+            self.clear()
+        self.create()
+
+    acycle_key = _in_thread("cycle_key")
+
+    @classmethod
+    def clear_expired(cls) -> None:
+        """The command `clearsessions` has nothing to do, because the cluster removes expired keys."""
