@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: A strongly consistent, sharded, Redis-compatible cache
+description: Quorate is a strongly consistent, sharded cache, replicated with Raft
 type: application
 version: 0.1.0
 appVersion: 0.1.0
