@@ -13,9 +13,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::limits::{BATCH_BUSY_REQUESTS_MIN, BATCH_BUSY_WAIT_MAX, BATCH_DEADLINE_SPREAD_DIVISOR};
+use crate::limits::{
+    BATCH_BUSY_REQUESTS_MIN, BATCH_BUSY_WAIT_MAX, BATCH_DEADLINE_SPREAD_DIVISOR, BATCH_OVERDUE_MAX,
+};
 
 /// The open batches of one kind of request. Each has contents `B`, and ends with a result `R`.
 #[derive(Debug)]
@@ -43,7 +45,10 @@ struct Open<B, R> {
 
 /// The handle with which one request waits for the result of its batch.
 #[derive(Debug)]
-pub struct Completion<R>(Arc<SetOnce<Option<R>>>);
+pub struct Completion<R> {
+    result: Arc<SetOnce<Option<R>>>,
+    deadline: Instant,
+}
 
 /// The handle with which a batch is executed. The one caller that must execute the batch receives it; the
 /// other callers only wait for the result. Dropping it completes the batch without a result.
@@ -90,7 +95,7 @@ impl<B: Default, R> Batches<B, R> {
             result: batch.result.clone(),
             requests: 0,
         });
-        (add(&mut batch.contents), Completion(batch.result.clone()), execution)
+        (add(&mut batch.contents), Completion { result: batch.result.clone(), deadline }, execution)
     }
 }
 
@@ -104,9 +109,10 @@ impl<B: Default, R> Open<B, R> {
 }
 
 impl<R> Completion<R> {
-    /// Waits for the batch's result. There is none if its task has panicked, or the node is stopping.
+    /// Waits for the batch's result. There is none if its task has panicked or has not ended soon after the
+    /// request's deadline, or if the node is stopping.
     pub async fn wait(&self) -> Option<&R> {
-        self.0.wait().await.as_ref()
+        timeout_at(self.deadline + BATCH_OVERDUE_MAX, self.result.wait()).await.ok()?.as_ref()
     }
 }
 
@@ -226,6 +232,15 @@ mod tests {
         let (late, second) = join(&batches, 2, 5000);
         second.expect("the first batch is gone").complete(3);
         assert_eq!((result(&early), result(&late)), (Some(None), Some(Some(3))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_stops_waiting_for_a_batch_that_is_never_executed() {
+        let (began, batches) = (Instant::now(), Numbers::default());
+        let (completion, _execution) = join(&batches, 1, 5000);
+
+        assert_eq!(timeout(Duration::from_secs(60), completion.wait()).await, Ok(None));
+        assert_eq!(began.elapsed(), Duration::from_secs(5) + BATCH_OVERDUE_MAX);
     }
 
     #[tokio::test(start_paused = true)]

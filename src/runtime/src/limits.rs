@@ -24,3 +24,6 @@ pub const BATCH_BUSY_REQUESTS_MIN: usize = 8;
 /// The longest time for which a batch stays open because many requests are in flight. Timer granularity
 /// adds up to a millisecond.
 pub const BATCH_BUSY_WAIT_MAX: Duration = Duration::from_millis(1);
+/// How long a request still waits for its batch after its own deadline. A batch ends by that deadline with a
+/// more precise error, so this limit applies only if the batch's task is stuck.
+pub const BATCH_OVERDUE_MAX: Duration = Duration::from_secs(2);

@@ -192,7 +192,8 @@ impl Writer {
 
             // If the combined batch was refused, this request is sent again on its own.
             let result = completion.wait().await;
-            let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
+            let result =
+                result.ok_or_else(|| unknown(group, deadline, "the node is stopping or stalled".into()))?;
             trace::record(|stats| stats.timings.include(&result.timings));
             match (result.refused.get(index), &result.replies) {
                 (Some(request), _) => Box::pin(self.write_alone(group, request.clone(), deadline)).await?,

@@ -112,7 +112,10 @@ impl ScriptFrames {
             task::spawn_with(|| frames.send_frame(execution));
         }
 
-        let result = completion.wait().await.ok_or_else(|| CallError::Lost("the node is stopping".into()))?;
+        let result = completion
+            .wait()
+            .await
+            .ok_or_else(|| CallError::Lost("the node is stopping or stalled".into()))?;
         match result.as_ref().map_err(CallError::clone)?.get(index) {
             Some(ScriptResponse::Ready(response)) => Ok(response.clone()),
             Some(ScriptResponse::Deferred(ticket)) => {
