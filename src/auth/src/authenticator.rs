@@ -305,6 +305,12 @@ impl Authenticator {
         self.check_current(&caller, now).map(|()| caller)
     }
 
+    /// Returns the caller for the application that embeds this node. It is an administrator, and no
+    /// credentials lead to it.
+    pub fn embedder(&self) -> Caller {
+        self.known.load().sign_in(&Arc::new(User::embedder()), Basis::Root)
+    }
+
     /// Returns the caller for a client that another node has authenticated.
     ///
     /// # Errors

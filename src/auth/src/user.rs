@@ -121,6 +121,12 @@ impl User {
         Self { name: "root".to_owned(), id: ROOT_ID, passwords: Some(vec![digest]), ..Self::open_default() }
     }
 
+    /// Returns the user of an application that embeds the node. It has root's id and rights, but its own name
+    /// in logs.
+    pub(crate) fn embedder() -> Self {
+        Self { name: "(embedded)".to_owned(), id: ROOT_ID, ..Self::open_default() }
+    }
+
     /// Applies rules in order. A selector in parentheses may span several elements of `rules`. After an
     /// error the user is partly changed and must be discarded.
     ///

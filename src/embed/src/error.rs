@@ -1,4 +1,4 @@
-//! The errors of a node as a whole. The error of a single request is [`crate::Error`].
+//! The errors of a node as a whole. The error of a single request is [`quorate_client::ClientError`].
 
 use quorate_cluster::recovery::lost_wal::LostLog;
 

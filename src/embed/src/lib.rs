@@ -1,8 +1,8 @@
 //! Runs a Quorate node inside a Rust program. `docs/guides/embedding.md` has complete examples.
 //!
 //! A [`Builder`] starts a node on the caller's tokio runtime, from the same settings as `quorate serve`. The
-//! [`Node`] that it returns reads and writes keys, changes voters and shuts down. Embedded nodes and ordinary
-//! ones can form one cluster, and a process can run several nodes.
+//! [`Node`] that it returns has a [client](Node::client) with the same API as that of a remote cluster.
+//! Embedded nodes and ordinary ones can form one cluster, and a process can run several nodes.
 //!
 //! The library leaves the process to the application. It installs no allocator, logger, panic hook or signal
 //! handler, takes no setting from the environment, and never exits. It logs through `tracing`, and reports a
@@ -16,16 +16,14 @@
 
 mod builder;
 mod error;
-mod keys;
+mod in_process;
 mod lifecycle;
 mod limits;
 mod node;
 pub mod server;
-mod voters;
 
 pub use builder::Builder;
 pub use error::NodeError;
-pub use keys::{Condition, Entry, Ttl};
 pub use node::Node;
 /// The allocator of the `quorate` binary, for use as the `#[global_allocator]`. It measures the heap, so a
 /// node can store more data in the same [budget](Builder::new).
@@ -34,4 +32,5 @@ pub use quorate_alloc::Allocator;
 /// database. This overwrites `PATH`, so call it first in `main`, and only if the application starts no
 /// program by its name.
 pub use quorate_alloc::clear_search_path;
-pub use quorate_api::error::{Error, ErrorKind, Outcome};
+/// The client library, in the version that [`Node::client`] uses.
+pub use quorate_client as client;

@@ -5,17 +5,19 @@
 
 use std::fs::{File, TryLockError};
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_cluster::ClusterNode;
 use quorate_config::Config;
 use quorate_config::settings::Settings;
+use quorate_http::ServedRoutes;
 use quorate_transport::tls::Security;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,25 +37,44 @@ pub(crate) struct Lifecycle {
     /// The ports that the settings name. They exclude those that the system chooses.
     ports: Vec<u16>,
     /// The node while it accepts requests, or else the reason why it does not.
-    running: Mutex<Result<Running, String>>,
+    running: Mutex<Result<(ClusterNode, Running), String>>,
     /// The first reason for which the node must stop, if any.
     stop: watch::Sender<Option<StopCause>>,
     /// The result of the node's task, once it has ended.
     result: watch::Sender<Option<Result<(), NodeError>>>,
 }
 
-/// A request's access to a node. The shutdown waits for all clones to be dropped.
+/// A request's access to a node.
 #[derive(Clone)]
 pub(crate) struct Running {
-    pub(crate) node: ClusterNode,
-    /// The channel closes when the requests in flight have had their grace period.
-    pub(crate) grace_period: watch::Receiver<()>,
+    pub(crate) routes: Arc<ServedRoutes>,
+    pub(crate) runtime: Handle,
+    /// Nothing is sent on this channel. It closes when the node has stopped, and the request must then end.
+    pub(crate) stopped: watch::Receiver<()>,
 }
 
-/// The id of a started node, and the addresses at which it listens.
+/// The owner of a node, which its handles and clients share. The node stops when the last one is dropped.
+pub(crate) struct StopOnDrop(pub(crate) Arc<Lifecycle>);
+
+impl Deref for StopOnDrop {
+    type Target = Lifecycle;
+
+    fn deref(&self) -> &Lifecycle {
+        &self.0
+    }
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop(StopCause::RequestedWithoutDelay);
+    }
+}
+
+/// The id and the request timeout of a started node, and the addresses at which it listens.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Started {
     pub(crate) id: u64,
+    pub(crate) request_timeout: Duration,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) http: Option<SocketAddr>,
     pub(crate) resp: Option<SocketAddr>,
@@ -92,12 +113,17 @@ impl Lifecycle {
         receiver
     }
 
-    /// Returns the node for one request.
-    ///
-    /// # Errors
-    /// `not-ready`, which is not applied, once the node has begun to stop.
-    pub(crate) fn running(&self) -> Result<Running> {
-        self.running.lock().clone().map_err(|reason| Error::not_applied(ErrorKind::NotReady, reason))
+    /// Returns the access for one request, or else the reason why the node accepts no more.
+    pub(crate) fn running(&self) -> Result<Running, String> {
+        match &*self.running.lock() {
+            Ok((_, running)) => Ok(running.clone()),
+            Err(reason) => Err(reason.clone()),
+        }
+    }
+
+    /// Returns the node, unless it has begun to stop.
+    pub(crate) fn node(&self) -> Option<ClusterNode> {
+        self.running.lock().as_ref().ok().map(|(node, _)| node.clone())
     }
 
     /// Refuses further requests, and makes the task shut the node down. Only the first cause counts.
@@ -105,7 +131,7 @@ impl Lifecycle {
         self.stop.send_modify(|first| *first = first.or(Some(cause)));
 
         let mut running = self.running.lock();
-        if let Ok(Running { node, .. }) = &*running {
+        if let Ok((node, _)) = &*running {
             *running = Err(match node.storage().failure() {
                 Some(failure) => format!("the node has stopped: {failure}"),
                 None => "the node has been shut down".to_owned(),
@@ -168,9 +194,13 @@ impl Lifecycle {
     ) -> Result<(), NodeError> {
         let node = &node.0;
 
+        // The application's requests may run until this function returns, but the shutdown does not wait for
+        // them.
+        let (_serving, stopped) = watch::channel(());
+        let running = Running { routes: server.routes(), runtime: Handle::current(), stopped };
+        *self.running.lock() = Ok((node.clone(), running));
+
         // Sending fails if the start was cancelled, and then the stop has been requested already.
-        let (requests, grace_period) = watch::channel(());
-        *self.running.lock() = Ok(Running { node: node.clone(), grace_period });
         let _ = started.send(Started::of(node, http));
 
         // The report only logs. Its end must not stop the node, so a future that never completes follows
@@ -184,13 +214,7 @@ impl Lifecycle {
         };
         self.stop(cause);
 
-        // The application's requests get the same grace period as those of clients. Each has a receiver of
-        // `requests`, so the channel closes when the last one ends. Dropping `requests` aborts those that
-        // are left.
-        let grace_period = server.grace_period();
-        let finish_requests = async move { drop(timeout(grace_period, requests.closed()).await) };
-        let stopped = server.shutdown_with(node, cause, finish_requests.boxed()).await;
-        stopped.map_err(|error| NodeError::Failed(format!("{error:#}")))
+        server.shutdown(node, cause).await.map_err(|error| NodeError::Failed(format!("{error:#}")))
     }
 
     /// Returns whether this node is stopping, and has a directory or a port that `config` names too.
@@ -208,6 +232,7 @@ impl Started {
         let config = node.config();
         Self {
             id: config.id,
+            request_timeout: node.request_timeout(),
             peer: config.accepts_peers.then(|| node.storage().transport.local_addr()),
             http: config.serves_http.then_some(http),
             resp: config.resp,

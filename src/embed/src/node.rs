@@ -1,50 +1,34 @@
-//! The handle to an embedded node: its addresses, its readiness and its shutdown.
-//!
-//! The request methods here and in `keys` and `voters` are plain `async` functions. Only a crate that awaits
-//! them compiles them, so they add nothing to the build of the binary.
+//! The handle to an embedded node: its client, its addresses, its readiness and its shutdown.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_cluster::ClusterNode;
+use quorate_client::Client;
 use quorate_config::settings::Settings;
 use quorate_transport::tls::Security;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::error::NodeError;
-use crate::lifecycle::{Lifecycle, Running, Started};
+use crate::in_process::{ENDPOINT, InProcess};
+use crate::lifecycle::{Lifecycle, Started, StopOnDrop};
 use crate::limits::POLL_INTERVAL;
 use crate::server::StopCause;
 
 /// A handle to a node that runs in this process. Clones are cheap and refer to the same node.
 ///
-/// Any node serves any key. Requests have the rights of an administrator, and end within the setting
-/// `request-timeout`. Dropping the future of a write leaves its outcome unknown.
-///
-/// When the last handle is dropped, the node shuts down in the background. Prefer [`Self::shutdown`], which
-/// waits for that and reports errors.
+/// When the last handle and the last [client](Self::client) are dropped, the node shuts down in the
+/// background. Prefer [`Self::shutdown`], which waits for that and reports errors.
 #[derive(Clone)]
 pub struct Node {
     owner: Arc<StopOnDrop>,
     started: Started,
-    pub(crate) namespace: Arc<str>,
-}
-
-/// Stops the node when the last handle is dropped.
-struct StopOnDrop(Arc<Lifecycle>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.stop(StopCause::RequestedWithoutDelay);
-    }
+    client: Client,
 }
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("id", &self.id()).field("namespace", &self.namespace).finish()
+        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
     }
 }
 
@@ -56,9 +40,13 @@ impl Node {
         let owner = Arc::new(StopOnDrop(lifecycle.clone()));
 
         match lifecycle.spawn(settings, security).await {
-            Ok(started) => Ok(Self { owner, started, namespace: "default".into() }),
+            Ok(started) => {
+                let client =
+                    Client::from_parts(vec![ENDPOINT.to_owned()], Arc::new(InProcess(owner.clone())));
+                Ok(Self { owner, started, client: client.timeout(started.request_timeout) })
+            }
             // The start has failed, and the task's result says why.
-            Err(_) => owner.0.stopped().await.and(Err(NodeError::ShutDown)),
+            Err(_) => owner.stopped().await.and(Err(NodeError::ShutDown)),
         }
     }
 
@@ -82,11 +70,17 @@ impl Node {
         self.started.resp
     }
 
-    /// Returns a handle to the same node whose keys are in another namespace than `default`. As over HTTP,
-    /// `name` is the name of a namespace or the number of a Redis database, and each request resolves it.
-    #[must_use]
-    pub fn namespace(&self, name: &str) -> Self {
-        Self { namespace: name.into(), ..self.clone() }
+    /// Returns a client that reaches this node in memory, without a port or a token. Any node serves any key.
+    ///
+    /// The client has an administrator's rights, and its timeout is the setting `request-timeout`. It may be
+    /// used on any tokio runtime, and its requests run on the node's. Dropping a call has the effect of
+    /// closing its connection.
+    ///
+    /// The client keeps the node running, but does not delay [`Self::shutdown`]. From then on, new calls fail
+    /// at once with [`Closed`](quorate_client::ClientError::Closed), writes that have not finished fail with
+    /// an unknown outcome, and watches end.
+    pub fn client(&self) -> Client {
+        self.client.clone()
     }
 
     /// Waits until the node is ready, as `/readyz` reports it. There is no timeout, because a node waits for
@@ -95,7 +89,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Failed`] or [`NodeError::ShutDown`] if the node stops first.
     pub async fn ready(&self) -> Result<(), NodeError> {
-        while let Ok(is_ready) = self.owner.0.running().map(|running| running.node.status().ready().ready) {
+        while let Some(is_ready) = self.owner.node().map(|node| node.status().ready().ready) {
             if is_ready {
                 return Ok(());
             }
@@ -106,7 +100,7 @@ impl Node {
     }
 
     /// Shuts the node down gracefully, for all its handles. It refuses new requests, transfers its
-    /// leaderships, lets the requests in flight finish and closes its log, within the settings
+    /// leaderships, lets the requests of its network clients finish and closes its log, within the settings
     /// `shutdown-delay` and `drain-timeout`. It remains a member of its cluster.
     ///
     /// It then waits until the node's last tasks have released the data directory, which takes at most 65 s
@@ -116,7 +110,7 @@ impl Node {
     /// # Errors
     /// As for [`Self::stopped`].
     pub async fn shutdown(&self) -> Result<(), NodeError> {
-        self.owner.0.stop(StopCause::Requested);
+        self.owner.stop(StopCause::Requested);
         self.stopped().await
     }
 
@@ -127,25 +121,7 @@ impl Node {
     /// [`NodeError::Failed`] if the disk has failed, an essential task has panicked, the node was removed
     /// from its cluster, or the shutdown did not complete in time.
     pub async fn stopped(&self) -> Result<(), NodeError> {
-        self.owner.0.stopped().await
-    }
-
-    /// Executes one request with its deadline, unless the node has begun to stop.
-    pub(crate) async fn request<'a, T>(
-        &self,
-        request: impl FnOnce(ClusterNode, Instant) -> BoxFuture<'a, Result<T>>,
-    ) -> Result<T> {
-        let Running { node, mut grace_period } = self.owner.0.running()?;
-        let deadline = Instant::now() + node.request_timeout();
-
-        tokio::select! {
-            biased;
-            result = request(node, deadline) => result,
-            // Nothing is ever sent on this channel. It closes when a shutdown stops waiting for requests.
-            _ = grace_period.changed() => {
-                Err(Error::unknown(ErrorKind::NotReady, "the node stopped before the request had finished"))
-            }
-        }
+        self.owner.stopped().await
     }
 }
 
@@ -159,7 +135,7 @@ mod tests {
         let node = Builder::new(dir.path(), 256 << 20).start().await.unwrap();
         node.ready().await.unwrap();
 
-        node.owner.0.running().unwrap().node.task_monitor().report_dead("elections");
+        node.owner.node().unwrap().task_monitor().report_dead("elections");
 
         let error = node.stopped().await.unwrap_err();
         assert!(matches!(&error, NodeError::Failed(reason) if reason.contains("elections")), "{error}");

@@ -15,6 +15,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
@@ -40,7 +41,7 @@ use crate::limits::{
 };
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
-use crate::middleware::auth::Remote;
+use crate::middleware::auth::{Embedder, Remote};
 use crate::middleware::body_queue::BodyQueue;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
@@ -64,6 +65,8 @@ pub struct ServedRoutes {
     admission: Arc<ConnectionAdmission>,
     /// Makes large request bodies wait for memory.
     bodies: BodyQueue,
+    /// The caller of [`Self::handle_embedded`], which is created on first use.
+    embedder: OnceLock<Embedder>,
 }
 
 impl ServedRoutes {
@@ -81,6 +84,7 @@ impl ServedRoutes {
             metrics,
             admission,
             bodies: BodyQueue::default(),
+            embedder: OnceLock::new(),
         }
     }
 
@@ -88,6 +92,37 @@ impl ServedRoutes {
     /// only that connection.
     pub fn build(&self) {
         self.current();
+    }
+
+    /// Serves a request of the application that embeds the node, with an administrator's rights. The future
+    /// and the response's body must be polled on the node's runtime.
+    pub fn handle_embedded(&self, request: Request<Bytes>) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            let _admitted = self.admit_body(request.body().len()).await;
+            let mut request = request.map(Body::from);
+            if let Some(node) = self.starting.node() {
+                let embedder = self.embedder.get_or_init(|| Embedder(node.authenticator().embedder()));
+                request.extensions_mut().insert(embedder.clone());
+            }
+            self.current().handle(request, None).await
+        })
+    }
+
+    /// Makes a large request body wait for memory. The result must be kept until the response is ready.
+    async fn admit_body(&self, length: usize) -> Option<impl Sized> {
+        if length < HTTP_QUEUED_BODY_BYTES_MIN {
+            return None;
+        }
+
+        let bytes_max = self.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
+        // Boxing keeps the timer out of the future of every request.
+        let admitted = Box::pin(self.bodies.admit(length, bytes_max)).await;
+
+        // Also wait briefly while the heap has no space for another large request.
+        if let Some(node) = self.starting.node() {
+            Box::pin(node.storage().await_heap()).await;
+        }
+        Some(admitted)
     }
 
     fn current(&self) -> &InstrumentedRouter {
@@ -260,19 +295,7 @@ async fn handle_request(
     let (parts, body) = request.into_parts();
 
     let length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let _admitted = if length >= HTTP_QUEUED_BODY_BYTES_MIN {
-        let bytes_max = routes.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
-        // Boxing keeps the timer out of the future of every request.
-        let admitted = Box::pin(routes.bodies.admit(length, bytes_max)).await;
-
-        // Also wait briefly while the heap has no space for another large request.
-        if let Some(node) = routes.starting.node() {
-            Box::pin(node.storage().await_heap()).await;
-        }
-        Some(admitted)
-    } else {
-        None
-    };
+    let _admitted = routes.admit_body(length).await;
 
     let (body, _charge) = if body.is_end_stream() {
         (Body::empty(), None)

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
+use quorate_client::simulation::{self, Sources};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
 use quorate_cluster::ClusterNode;
+use quorate_runtime::{clock, random};
 
 use crate::AppState;
 use crate::metrics::HttpMetrics;
@@ -26,8 +28,12 @@ impl fmt::Debug for NodeInProcess {
 }
 
 impl NodeInProcess {
-    /// Creates a client for a started node.
+    /// Creates a client for a started node. Every simulated [`quorate_client::Client`] has this transport, so
+    /// this also gives those the clocks and the random numbers of the simulated machine.
     pub fn new(node: ClusterNode) -> Self {
+        let wall_ms = || clock::wall_ms().as_ms();
+        simulation::install(Sources { boot_ns: clock::boot_ns, wall_ms, random_bits: random::bits64 });
+
         let metrics = Arc::<HttpMetrics>::default();
         let router = router(AppState { node: node.clone(), metrics: metrics.clone() });
         Self(InstrumentedRouter { router, metrics, node: Some(node), allowed_hosts: None })

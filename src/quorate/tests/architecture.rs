@@ -114,13 +114,13 @@ fn state_machine_does_no_io_and_never_waits() {
 }
 
 #[test]
-fn only_one_file_generates_random_numbers() {
-    assert_unused("rand", SERVER, &["src/runtime/src/random.rs"]);
+fn only_one_file_of_the_server_and_of_the_client_generates_random_numbers() {
+    assert_unused("rand", SERVER, &["src/runtime/src/random.rs", "src/clients/rust/src/random.rs"]);
 }
 
 #[test]
-fn only_one_file_reads_the_wall_clock() {
-    assert_unused("SystemTime", SERVER, &["src/runtime/src/clock.rs"]);
+fn only_one_file_of_the_server_and_of_the_client_reads_the_wall_clock() {
+    assert_unused("SystemTime", SERVER, &["src/runtime/src/clock.rs", "src/clients/rust/src/clock.rs"]);
 }
 
 /// The simulator replaces tokio's clock, but not that of the standard library. A duration from the latter

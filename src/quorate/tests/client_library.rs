@@ -149,7 +149,7 @@ async fn fenced_write_fails_after_the_lock_changes_owner() {
 async fn client_receives_the_change_feed() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
-    let mut changes = client.changes(WatchOptions { prefix: "user:".into(), ..WatchOptions::default() });
+    let mut changes = client.changes(WatchOptions::with_prefix("user:"));
     assert!(matches!(changes.next().await.unwrap(), ChangeEvent::Reset));
     for key in ["other", "user:1"] {
         client.put(key, "Ann").await.unwrap();
@@ -176,7 +176,8 @@ async fn client_receives_the_change_feed() {
 async fn near_cache_sees_writes_of_other_clients() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
-    let options = NearCacheOptions { max_age: Duration::from_secs(3600), ..NearCacheOptions::default() };
+    let mut options = NearCacheOptions::default();
+    options.max_age = Duration::from_secs(3600);
     let cache = NearCache::new(client.clone(), options);
     let version = async || cache.get("k").await.unwrap().entry.map(|entry| entry.version);
     for value in 0..3 {
@@ -203,7 +204,8 @@ async fn near_cache_respects_max_age_without_a_leader() {
     let only = vec![format!("http://{}", cluster.servers[0].http)];
     let client = Client::from_parts(only, Arc::new(HttpPeers::new(None)));
     client.put("k", "old").await.unwrap();
-    let options = NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() };
+    let mut options = NearCacheOptions::default();
+    options.max_age = Duration::from_secs(2);
     let cache = NearCache::new(client, options);
     let is_cached = async || (cache.get("k").await.unwrap().age > Duration::from_millis(100)).then_some(());
     eventually("the value is served from the near cache", is_cached).await;

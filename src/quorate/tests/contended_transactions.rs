@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, ClientOptions, Operation, Transaction};
+use quorate_client::{Client, Operation, Transaction};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -59,8 +59,8 @@ async fn send_and_hang_up(server: &Server, kind: Abandoned, call: usize) {
 /// Runs the callers of one client, which hedges. Beside each call, a request of the kind `abandoned` is sent.
 async fn assert_every_call_commits_once(abandoned: Option<Abandoned>) {
     let cluster = Cluster::with_groups(3, 3).await;
-    let endpoints = cluster.servers.iter().map(|server| server.http.to_string()).collect();
-    let client = Client::new(ClientOptions { endpoints, timeout: TIMEOUT, ..Default::default() }).unwrap();
+    let endpoints: Vec<_> = cluster.servers.iter().map(|server| server.http.to_string()).collect();
+    let client = Client::connect(endpoints).unwrap().timeout(TIMEOUT);
 
     let caller = async |caller: usize| {
         let mut errors = Vec::new();

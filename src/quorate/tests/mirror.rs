@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{
-    Client, ClientError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, Put, StateParts,
-};
+use quorate_client::{Client, ClientError, Put};
+use quorate_mirror::{KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, StateParts};
 use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::time::GroupTime;

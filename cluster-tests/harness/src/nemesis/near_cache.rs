@@ -48,7 +48,8 @@ impl NearReader {
             nodes.iter().map(|(_, address)| format!("http://{address}")).collect();
         endpoints.rotate_left(index);
         let client = Client::from_parts(endpoints, Arc::new(HttpPeers::new(None))).timeout(RESPONSE_TIMEOUT);
-        let options = NearCacheOptions { max_age: AGE_MAX, ..NearCacheOptions::default() };
+        let mut options = NearCacheOptions::default();
+        options.max_age = AGE_MAX;
         let node = nodes[index].0;
         let cache = NearCache::new(client, options);
         let client = FIRST_CLIENT + node;
@@ -68,7 +69,7 @@ impl NearReader {
     async fn read(&mut self) -> Option<Operation> {
         let key = workload::name(self.random.random_range(0..self.keys));
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
-        let NearRead { entry, age } = timeout(RESPONSE_TIMEOUT, self.cache.get(&key)).await.ok()?.ok()?;
+        let NearRead { entry, age, .. } = timeout(RESPONSE_TIMEOUT, self.cache.get(&key)).await.ok()?.ok()?;
         let return_ns = self.epoch.elapsed().as_nanos() as u64;
         let seen = entry.map(|entry| Seen {
             value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),

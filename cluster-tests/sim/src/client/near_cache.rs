@@ -35,10 +35,10 @@ impl NodeNearCache {
         let cache = self.0.get_or_init(|| {
             let node = Arc::new(NodeInProcess::new(node.clone()));
             let client = Client::from_parts(vec!["http://node".to_owned()], node);
-            NearCache::new(
-                client,
-                NearCacheOptions { max_age: AGE_MAX, max_bytes: 1 << 20, ..NearCacheOptions::default() },
-            )
+            let mut options = NearCacheOptions::default();
+            options.max_age = AGE_MAX;
+            options.max_bytes = 1 << 20;
+            NearCache::new(client, options)
         });
         let mut results = Vec::new();
         for (key, _) in operations {
@@ -52,7 +52,7 @@ impl NodeNearCache {
     }
 }
 
-fn to_result(NearRead { entry, age }: NearRead) -> OperationResult {
+fn to_result(NearRead { entry, age, .. }: NearRead) -> OperationResult {
     let seen = entry.map(|entry| Seen {
         value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
         version: Some(entry.version),

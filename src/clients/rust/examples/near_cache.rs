@@ -27,12 +27,10 @@ async fn main() -> Result<(), ClientError> {
         client.put(name_of(user), Put::new("Ann").expires_in(Duration::from_secs(600))).await?;
     }
 
-    let options = NearCacheOptions {
-        prefix: "user:".into(),
-        // No read returns a value that is staler than this.
-        max_age: Duration::from_secs(3),
-        ..NearCacheOptions::default()
-    };
+    let mut options = NearCacheOptions::default();
+    options.prefix = "user:".into();
+    // No read returns a value that is staler than this.
+    options.max_age = Duration::from_secs(3);
     let cache = NearCache::new(client.clone(), options);
     let keys: Vec<String> = (0..USERS).map(name_of).collect();
     let started = Instant::now();

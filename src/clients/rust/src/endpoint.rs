@@ -2,7 +2,6 @@
 
 use hyper::Uri;
 use hyper::http::uri::Authority;
-use quorate_primitives::redact::redact_url;
 
 /// The address where a node listens by default.
 pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";
@@ -12,6 +11,7 @@ const PORT_DEFAULT: u16 = 7070;
 
 /// A text that cannot be used as the address of a node. The message shows the text without its credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum EndpointError {
     /// The text is not an address.
     #[error("`{0}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070")]
@@ -79,12 +79,16 @@ pub fn parse_with(text: &str, policy: TlsPolicy) -> Result<String, EndpointError
     Ok(url)
 }
 
-/// Masks the parts of an address that may contain credentials.
+/// Masks the parts of an address that may contain credentials. A password may contain any character, so
+/// everything between the scheme and the last `@` is masked.
 pub(crate) fn redact(text: &str) -> String {
-    let text = redact_url(text);
-    match text.find(['?', '#']) {
-        Some(mark) => format!("{}***", &text[..=mark]),
-        None => text,
+    let scheme_end = text.find("://").filter(|end| !text[..*end].contains([':', '@', '?', '#']));
+    let (scheme, rest) = text.split_at(scheme_end.map_or(0, |end| end + "://".len()));
+    let (user, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("***@", rest));
+
+    match rest.find(['?', '#']) {
+        Some(mark) => format!("{scheme}{user}{}***", &rest[..=mark]),
+        None => format!("{scheme}{user}{rest}"),
     }
 }
 

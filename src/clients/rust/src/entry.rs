@@ -97,6 +97,7 @@ impl From<Vec<u8>> for EntryValue {
 
 /// An entry that was read.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct FetchedEntry {
     /// The key's value.
     pub value: EntryValue,
@@ -324,6 +325,7 @@ impl<V: Into<EntryValue>> From<V> for Put {
 
 /// The result of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
 pub struct PutResult {
     /// The key's new version.
     pub version: u64,

@@ -3,18 +3,27 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::{HeaderMap, header};
-use quorate_primitives::outcome::Outcome;
-use quorate_runtime::clock;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use crate::{ProblemType, headers, millis};
+use crate::{ProblemType, clock, headers, millis};
 
 /// The maximum number of characters kept from a non-JSON error body.
 const TEXT_MAX: usize = 200;
 
+/// Whether a failed write may have taken effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The write was not applied, and never will be.
+    NotApplied,
+    /// The write may have been applied, or may still be applied, at most once.
+    Unknown,
+}
+
 /// Why a call failed. [`Self::problem_type`] has the reason for a refusal, and [`Self::outcome`] says whether
 /// a write may have been applied.
 #[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClientError {
     /// The request, an address or an option is not valid, and nothing was sent. An entry or a change event
     /// that cannot be decoded is reported in this way too.
@@ -44,12 +53,16 @@ pub enum ClientError {
     /// The cluster rejected the request.
     #[error("{0}")]
     Rejected(Box<ProblemDetails>),
+    /// The client's embedded node has stopped, so every further call fails too. Nothing was sent.
+    #[error("{0}")]
+    Closed(String),
 }
 
 /// The problem details (RFC 9457) of a rejected request. Omitted fields are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, thiserror::Error)]
 #[serde(default)]
 #[error("{status} {title}: {detail}")]
+#[non_exhaustive]
 pub struct ProblemDetails {
     /// The HTTP status.
     pub status: u16,
@@ -141,8 +154,7 @@ fn retry_after(received: &HeaderMap) -> Option<Duration> {
     }
 
     let time = |name| httpdate::parse_http_date(received.get(name)?.to_str().ok()?).ok();
-    let now =
-        time(header::DATE).unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall_ms().as_ms()));
+    let now = time(header::DATE).unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall_ms()));
     time(header::RETRY_AFTER)?.duration_since(now).ok()
 }
 
@@ -152,7 +164,9 @@ impl ClientError {
         match self {
             Self::NoResponse { is_write: true, .. } => Outcome::Unknown,
             Self::Rejected(problem) => problem.outcome.unwrap_or(Outcome::NotApplied),
-            Self::Invalid(_) | Self::Unreachable { .. } | Self::NoResponse { .. } => Outcome::NotApplied,
+            Self::Invalid(_) | Self::Unreachable { .. } | Self::NoResponse { .. } | Self::Closed(_) => {
+                Outcome::NotApplied
+            }
         }
     }
 
@@ -180,15 +194,17 @@ impl ClientError {
         self.is_definitely(ProblemType::Miss)
     }
 
-    /// Returns whether the cache cannot serve requests at present: it is unreachable, overloaded or full.
+    /// Returns whether the cache cannot serve requests at present: it is unreachable, overloaded, full or
+    /// stopped.
     pub fn is_unavailable(&self) -> bool {
-        self.is_temporary() || matches!(self, Self::Rejected(problem) if problem.status == 507)
+        let is_full = matches!(self, Self::Rejected(problem) if problem.status == 507);
+        self.is_temporary() || is_full || matches!(self, Self::Closed(_))
     }
 
     /// Returns whether the same request may succeed later.
     pub fn is_temporary(&self) -> bool {
         match self {
-            Self::Invalid(_) => false,
+            Self::Invalid(_) | Self::Closed(_) => false,
             Self::Unreachable { .. } | Self::NoResponse { .. } => true,
             Self::Rejected(problem) => problem.is_transient(),
         }
@@ -212,7 +228,7 @@ impl ClientError {
         let rank = |error: &Self| match error {
             Self::Unreachable { .. } => 0,
             Self::NoResponse { .. } => 1,
-            Self::Rejected(_) | Self::Invalid(_) => 2,
+            Self::Rejected(_) | Self::Invalid(_) | Self::Closed(_) => 2,
         };
 
         let error = if rank(&earlier) > rank(&self) { earlier } else { self };
@@ -229,7 +245,9 @@ impl ClientError {
             Self::Unreachable { endpoint, detail, .. } | Self::NoResponse { endpoint, detail, .. } => {
                 Self::NoResponse { endpoint, detail, is_write: true }
             }
-            Self::Invalid(detail) => Self::NoResponse { endpoint: String::new(), detail, is_write: true },
+            Self::Invalid(detail) | Self::Closed(detail) => {
+                Self::NoResponse { endpoint: String::new(), detail, is_write: true }
+            }
         }
     }
 }

@@ -16,10 +16,10 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1;
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response, Uri};
-use hyper_rustls::HttpsConnector;
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use tokio::sync::oneshot;
 use tower::timeout::Timeout;
 use tower::{BoxError, ServiceExt};
@@ -35,6 +35,7 @@ pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A transport error: no response was received.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum PeerError {
     /// No connection could be made, so no byte was sent.
     #[error("{0}")]
@@ -45,6 +46,9 @@ pub enum PeerError {
     /// The request, or a part of it, may have arrived.
     #[error("{0}")]
     NoResponse(String),
+    /// The transport has ended for good, and has not sent the request.
+    #[error("{0}")]
+    Closed(String),
 }
 
 /// Sends requests to nodes. Implement it to use a custom transport.
@@ -56,6 +60,12 @@ pub trait PeerClient: fmt::Debug + Send + Sync {
     /// transport that wraps [`HttpPeers`] returns that one's resolver, and keeps the extensions of requests.
     fn resolver(&self) -> Option<&dyn Resolver> {
         None
+    }
+
+    /// Returns whether the transport calls a node in this process. No request is then lost, and there are no
+    /// connections, so the client neither hedges nor queues. The default is `false`.
+    fn is_in_process(&self) -> bool {
+        false
     }
 }
 
@@ -154,12 +164,8 @@ impl HttpPeers {
     /// Opens a connection. A task of its own does that, so that the connection still joins the pool if the
     /// call ends first. Otherwise, calls that are shorter than a dial would never get a connection.
     async fn dial(&self, uri: &Uri, access: PoolAccess) -> Result<InUse, PeerError> {
-        let tls = if uri.scheme_str() == Some("https") {
-            self.tls.get_or_init(|| Arc::new(trusting(system_roots()).with_no_client_auth())).clone()
-        } else {
-            // The connector requires a TLS configuration, but does not use it for this scheme.
-            Arc::new(trusting(RootCertStore::empty()).with_no_client_auth())
-        };
+        let default = || Arc::new(trusting(system_roots()).with_no_client_auth());
+        let tls = (uri.scheme_str() == Some("https")).then(|| self.tls.get_or_init(default).clone());
 
         let uri = uri.clone();
         let dial = tokio::spawn(async move {
@@ -253,8 +259,12 @@ impl Body for PooledBody {
     }
 }
 
-/// Connects to `address`, or else to the host of the URI. The certificate must be for that host.
-async fn connect(uri: Uri, address: Option<IpAddr>, tls: Arc<ClientConfig>) -> Result<Connection, BoxError> {
+/// Connects to `address`, or else to the host of the URI. With `tls`, the certificate must be for that host.
+async fn connect(
+    uri: Uri,
+    address: Option<IpAddr>,
+    tls: Option<Arc<ClientConfig>>,
+) -> Result<Connection, BoxError> {
     let target = match address {
         Some(address) => {
             let port = uri.port_u16().unwrap_or(default_port(&uri));
@@ -267,8 +277,13 @@ async fn connect(uri: Uri, address: Option<IpAddr>, tls: Arc<ClientConfig>) -> R
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    let connector = HttpsConnector::from((tcp.map_request(move |_: Uri| Uri::clone(&target)), tls));
-    let dial: BoxFuture<'_, _> = Box::pin(Timeout::new(connector, CONNECT_TIMEOUT).oneshot(uri));
+    let tcp = tcp.map_request(move |_: Uri| Uri::clone(&target));
+    let dial: BoxFuture<'_, _> = match tls {
+        Some(tls) => Box::pin(Timeout::new(HttpsConnector::from((tcp, tls)), CONNECT_TIMEOUT).oneshot(uri)),
+        None => {
+            Box::pin(Timeout::new(tcp.map_response(MaybeHttpsStream::Http), CONNECT_TIMEOUT).oneshot(uri))
+        }
+    };
 
     // The task ends when the connection is dropped or closed. Its error reaches the request in flight.
     let (connection, driver) = http1::handshake(dial.await?).await?;
@@ -322,6 +337,7 @@ mod tests {
     use hyper::Method;
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
+    use rustls::RootCertStore;
     use tokio::net::TcpListener;
 
     use super::*;

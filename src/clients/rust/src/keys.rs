@@ -13,6 +13,7 @@ use crate::{
 
 /// The guarantee of a read. See `docs/concepts/guarantees.md`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Consistency {
     /// The read sees every write that was acknowledged before it began.
     #[default]

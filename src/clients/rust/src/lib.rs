@@ -1,5 +1,5 @@
-//! The Rust client library for Quorate. It uses only the HTTP API, and depends on none of the server's code
-//! for storage or consensus. Start with [`Client`]:
+//! The Rust client library for Quorate. It uses only the HTTP API, and depends on none of the server's
+//! crates. Start with [`Client`]:
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), quorate_client::ClientError> {
@@ -33,14 +33,21 @@
 //! | Adding and removing voters | [`Client::voters`] |
 //! | Errors | [`ClientError`], [`ProblemType`] |
 //! | Client-side caching with bounded staleness | [`NearCache`] |
-//! | Mirroring to another cluster | [`Mirror`] |
 //! | Other routes, and custom transports | [`ApiRequest`], [`PeerClient`] |
+//!
+//! # Cryptography
+//!
+//! TLS uses the [provider](rustls::crypto::CryptoProvider) that the application has installed as the default
+//! of its process, or else `ring`. An application that uses rustls with another provider, such as the default
+//! `aws-lc-rs`, must disable this crate's default feature `ring`, because rustls cannot choose between two.
+//! The client then takes rustls's choice, which panics at the first use of TLS if there is no provider.
 
 #![forbid(unsafe_code)]
 
 mod batch;
 mod cache;
 mod call;
+mod clock;
 mod endpoint;
 mod entry;
 mod error;
@@ -51,15 +58,17 @@ mod keys;
 mod lock_guard;
 mod locks;
 mod many;
-mod mirror;
 mod near_cache;
 mod operation;
 mod options;
 mod pool;
 mod problem_type;
+mod random;
 mod request;
 mod routing;
 mod scan;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod tls;
 mod token;
 mod transaction;
@@ -73,7 +82,6 @@ use std::time::Duration;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-pub use quorate_primitives::outcome::Outcome;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
@@ -86,15 +94,11 @@ pub use self::endpoint::{
     parse_with as parse_endpoint_with,
 };
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
-pub use self::error::{ClientError, ProblemDetails};
+pub use self::error::{ClientError, Outcome, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, Resolver, ResponseBody};
 pub use self::keys::Consistency;
 pub use self::lock_guard::{LockError, LockGuard};
 pub use self::locks::OwnedLock;
-pub use self::mirror::{
-    ClusterDestination, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, MirrorError,
-    MirrorErrorScope, MirrorStats, StateParts,
-};
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
 pub use self::operation::{Operation, OperationResult};
 pub use self::options::ClientOptions;
@@ -208,7 +212,12 @@ impl Client {
     /// Creates a client with a custom transport and the default options. The endpoints are in the form that
     /// [`parse_endpoint`] returns.
     pub fn from_parts(endpoints: Vec<String>, peers: Arc<dyn PeerClient>) -> Self {
-        Self::assemble(endpoints, peers, &ClientOptions::default())
+        let mut options = ClientOptions::default();
+        if peers.is_in_process() {
+            options.max_connections = usize::MAX;
+            options.hedge_delay = WAIT_MAX;
+        }
+        Self::assemble(endpoints, peers, &options)
     }
 
     fn assemble(endpoints: Vec<String>, peers: Arc<dyn PeerClient>, options: &ClientOptions) -> Self {

@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use quorate_runtime::random;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::locks::LockCall;
-use crate::{Client, ClientError, Outcome, OwnedLock, ProblemType, Put, PutResult, RENEWALS_PER_TTL, after};
+use crate::{
+    Client, ClientError, Outcome, OwnedLock, ProblemType, Put, PutResult, RENEWALS_PER_TTL, after, random,
+};
 
 /// The pause before a call that found the cache unavailable is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Why an operation on a lock failed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LockError {
     /// Another owner still had the lock at the end of the wait.
     #[error("the lock {name:?} still had another owner after {wait:?}")]
@@ -86,6 +88,7 @@ impl Client {
                 Ok(Some(guard)) => return Ok(guard),
                 Ok(None) if !call.has_ended_wait(until) => {}
                 Ok(None) => return Err(LockError::Timeout { name: name.to_owned(), wait }),
+                Err(error @ ClientError::Closed(_)) => return Err(error.into()),
                 Err(error) if error.is_unavailable() && Instant::now() < until => {
                     sleep_until(until.min(after(RETRY_DELAY.max(error.delay_for_all_endpoints())))).await;
                 }

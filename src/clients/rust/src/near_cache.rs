@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use quorate_runtime::clock::boot_ns;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::clock::boot_ns;
 use crate::{ChangeEvent, ChangeStream, Client, ClientError, FetchedEntry, Put, PutResult, WatchOptions};
 
 /// The overhead of an entry in addition to its key and value, in bytes.
@@ -31,6 +31,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The options of a near cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NearCacheOptions {
     /// Only keys with this prefix are cached. Others are always read from the cluster.
     pub prefix: String,
@@ -49,6 +50,7 @@ impl Default for NearCacheOptions {
 
 /// The result of a near cache read.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct NearRead {
     /// The entry, or `None` if the key is absent.
     pub entry: Option<Arc<FetchedEntry>>,

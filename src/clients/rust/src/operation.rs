@@ -31,6 +31,7 @@ enum Action {
 
 /// The result of a successful [`Operation`].
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub enum OperationResult {
     /// The entry that was read, or `None` if the key is missing.
     Get(Option<FetchedEntry>),

@@ -8,8 +8,10 @@ use std::time::Duration;
 use crate::HOST_DEFAULT;
 use crate::endpoint::redact;
 
-/// The options of a client. Their debug output omits the token.
+/// The options of a client. Start with [`Self::default`], and assign the fields that differ. The debug output
+/// omits the token.
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct ClientOptions {
     /// The nodes or load balancers, in order of preference. `node-1` means port 7070, while `http://node-1`
     /// and `https://node-1` mean ports 80 and 443. A URL may have a path prefix. With `ca_file` or `tls`,

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
@@ -40,10 +41,19 @@ pub fn tls_from_files(
 }
 
 pub(crate) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .expect("ring has the default versions")
+        .expect("a provider supports TLS 1.2 or 1.3")
         .with_root_certificates(roots)
+}
+
+/// Returns the provider that the [crate's documentation](crate#cryptography) describes.
+fn provider() -> Arc<CryptoProvider> {
+    #[cfg(feature = "ring")]
+    if CryptoProvider::get_default().is_none() {
+        return Arc::new(rustls::crypto::ring::default_provider());
+    }
+    ClientConfig::builder().crypto_provider().clone()
 }
 
 pub(crate) fn system_roots() -> RootCertStore {

@@ -113,6 +113,7 @@ impl Transaction {
 
 /// The result of a [`Transaction`].
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct TransactionResult {
     /// Whether every condition was true.
     pub succeeded: bool,

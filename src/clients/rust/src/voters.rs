@@ -13,6 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The members of a Raft group, by node id.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
 pub struct Voters {
     /// The leader, or `None` during an election.
     pub leader: Option<u64>,

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::Method;
-use quorate_runtime::clock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -21,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::entry::{ReceivedEntry, decode_key};
 use crate::routing::Endpoint;
 use crate::{
-    ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, after, encode, headers,
+    ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, after, clock, encode, headers,
 };
 
 /// The field that marks an event without its large value.
@@ -50,6 +49,7 @@ const NS_PER_MS: u64 = 1_000_000;
 
 /// Options for watching keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WatchOptions {
     /// Watch only keys with this prefix. The empty prefix matches the entire namespace.
     pub prefix: String,
@@ -63,6 +63,13 @@ pub struct WatchOptions {
     pub after: Option<String>,
 }
 
+impl WatchOptions {
+    /// Returns the default options for the keys with this prefix.
+    pub fn with_prefix(prefix: impl Into<String>) -> Self {
+        Self { prefix: prefix.into(), ..Self::default() }
+    }
+}
+
 impl Default for WatchOptions {
     fn default() -> Self {
         Self { prefix: String::new(), values: true, progress: Duration::from_millis(500), after: None }
@@ -71,6 +78,7 @@ impl Default for WatchOptions {
 
 /// An event of the change feed.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub enum ChangeEvent {
     /// Earlier changes may have been missed, so cached keys must be read again. A [`ChangeStream`] begins
     /// with this event, unless it resumes from a cursor.
@@ -109,6 +117,7 @@ pub enum ChangeEvent {
 
 /// Why a key was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RemovalCause {
     /// A client deleted the key.
     Delete,
@@ -541,7 +550,11 @@ impl RawEvent {
         self.data.contains(LARGE_FIELD) && self.parse::<ReceivedChange>().is_ok_and(|change| change.large)
     }
 
-    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+    /// Parses the event's data.
+    ///
+    /// # Errors
+    /// If the data is not a valid `T`.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.data)
             .map_err(|error| ClientError::Invalid(format!("invalid `{}` event: {error}", self.name)))
     }

@@ -57,7 +57,7 @@ impl Client {
     /// use futures_util::TryStreamExt;
     /// use quorate_client::{ChangeEvent, WatchOptions};
     ///
-    /// let mut watch = client.watch(WatchOptions { prefix: "user:".into(), ..Default::default() }).await?;
+    /// let mut watch = client.watch(WatchOptions::with_prefix("user:")).await?;
     /// while let Some(event) = watch.try_next().await? {
     ///     if let ChangeEvent::Put { key, version, .. } = event {
     ///         println!("{key:?} has version {version}");

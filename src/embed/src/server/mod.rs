@@ -125,6 +125,10 @@ impl Server {
         Self { starting, http, routes, clients, budget, _certificates: certificates }
     }
 
+    pub(crate) fn routes(&self) -> Arc<ServedRoutes> {
+        self.routes.clone()
+    }
+
     /// Opens the data directory, starts the node and connects the listeners to it. The node then forms or
     /// joins its cluster in the background.
     ///

@@ -119,16 +119,6 @@ impl Server {
     /// # Errors
     /// If the node or a listener has failed, or if a step did not complete in time.
     pub fn shutdown(self, node: &ClusterNode, cause: StopCause) -> BoxFuture<'_, anyhow::Result<()>> {
-        self.shutdown_with(node, cause, Box::pin(async {}))
-    }
-
-    /// Like [`Self::shutdown`], but also waits for `other_requests` before it stops the groups.
-    pub(crate) fn shutdown_with<'a>(
-        self,
-        node: &'a ClusterNode,
-        cause: StopCause,
-        other_requests: BoxFuture<'a, ()>,
-    ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
             // Keep the certificate watcher alive until the end, because the node still accepts connections.
             let Self { clients, budget, _certificates, .. } = self;
@@ -144,7 +134,7 @@ impl Server {
 
             let deadline = Instant::now() + budget.total;
             let has_resp_failed = clients.has_resp_failed;
-            let (served, ()) = tokio::join!(clients.stop(), other_requests);
+            let served = clients.stop().await;
             info!("client requests have finished; stopping the groups");
             let stopped = node.shutdown_by(deadline).await;
 
@@ -157,11 +147,6 @@ impl Server {
             stopped.context("the node did not shut down cleanly")?;
             served
         })
-    }
-
-    /// Returns how long a shutdown waits for the requests in flight.
-    pub(crate) fn grace_period(&self) -> Duration {
-        self.budget.clients()
     }
 
     /// Stops the listeners of a node that could not start.

@@ -18,7 +18,8 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 /// Returns the OpenAPI document as JSON.
 pub fn openapi() -> &'static str {
-    include_str!("../../../../docs/openapi.json")
+    // This file is a link to `docs/openapi.json`, which `cargo package` replaces with the document.
+    include_str!("../../openapi.json")
 }
 
 async fn show() -> impl IntoResponse {

@@ -31,6 +31,11 @@ pub(crate) struct Remote {
     pub(crate) ticket: Arc<Ticket>,
 }
 
+/// The caller of a request from the application that embeds the node. It is an extension of the request,
+/// which no header can set.
+#[derive(Debug, Clone)]
+pub(crate) struct Embedder(pub(crate) Caller);
+
 /// Authenticates a request, and checks that its caller has the permission that the route requires. Returns
 /// the caller, or else the response that refuses the request.
 pub(crate) fn admit(
@@ -102,6 +107,9 @@ fn authorize(
 }
 
 fn authenticate(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result<Caller, Denied> {
+    if let Some(Embedder(caller)) = request.extensions.get() {
+        return Ok(caller.clone());
+    }
     let authenticator = node.authenticator();
 
     // Metrics accept a list of users that has not been confirmed recently. Otherwise a node that has lost

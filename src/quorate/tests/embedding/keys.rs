@@ -1,86 +1,121 @@
-//! Reads and writes through the library, and how they appear over HTTP and Redis.
+//! The client of an embedded node: its rights, and how its keys appear over HTTP and Redis.
+//! `cluster-tests/python/compat/packages/test_embedded.py` has every operation.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_embed::{Condition, Error, ErrorKind, Outcome, Ttl};
-use quorate_primitives::limits::KEY_BYTES_MAX;
+use axum::http::Method;
+use quorate_embed::client::{ApiRequest, AttemptKind, Outcome, ProblemType};
 
-use super::{builder, ready, with_listeners};
+use super::{ANY_PORT, builder, ready, text, with_listeners};
 use crate::support::{Client, Redis, eventually};
 
-const HOUR: Duration = Duration::from_secs(3600);
-
-#[track_caller]
-fn assert_not_applied<T: std::fmt::Debug>(result: Result<T, Error>, kind: ErrorKind) {
-    let error = result.unwrap_err();
-    assert_eq!((error.kind, error.outcome), (kind, Some(Outcome::NotApplied)), "{error}");
-}
+const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn writes_obey_conditions_ttls_and_limits() {
+async fn client_needs_no_port_and_obeys_the_limits() {
     let dir = quorate_test_dir::tempdir().unwrap();
     let node = ready(builder(dir.path()).set("value-max", "1KiB")).await;
     assert_eq!((node.peer_addr(), node.http_addr(), node.resp_addr()), (None, None, None));
 
-    assert_not_applied(
-        node.set_if("a", "0", Ttl::Never, Condition::Present).await,
-        ErrorKind::VersionMismatch,
-    );
-    let version = node.set_if("a", "1", Ttl::After(HOUR), Condition::Absent).await.unwrap();
-    let entry = node.get("a").await.unwrap().unwrap();
-    assert_eq!((&entry.value[..], entry.version), (&b"1"[..], version));
-    assert!(entry.ttl.is_some_and(|ttl| ttl > HOUR / 2 && ttl <= HOUR), "{entry:?}");
+    node.client().put("a", vec![0; 1024]).await.unwrap();
+    let error = node.client().put("a", vec![0; 1025]).await.unwrap_err();
 
-    let mismatch = node.delete_if("a", Condition::Version(version + 1)).await.unwrap_err();
-    assert_eq!(mismatch.current_version, Some(version));
-    assert_eq!(node.delete_if("a", Condition::Version(version)).await, Ok(true));
-    assert_eq!(node.delete("a").await, Ok(false));
-
-    node.set("brief", "", Ttl::After(Duration::from_millis(1))).await.unwrap();
-    eventually("the key expires", async || node.get("brief").await.unwrap().is_none().then_some(())).await;
-
-    node.set(vec![0; KEY_BYTES_MAX], [0; 1024], Ttl::Default).await.unwrap();
-    assert_not_applied(node.set(vec![0; KEY_BYTES_MAX + 1], "", Ttl::Never).await, ErrorKind::BadKey);
-    assert_not_applied(node.set("a", [0; 1025], Ttl::Never).await, ErrorKind::TooLarge);
-    for ttl in [Duration::ZERO, Duration::from_micros(999), Duration::MAX] {
-        assert_not_applied(node.set("a", "", Ttl::After(ttl)).await, ErrorKind::InvalidValue);
-    }
-
+    assert_eq!((error.problem_type(), error.outcome()), (Some(ProblemType::TooLarge), Outcome::NotApplied));
     node.shutdown().await.unwrap();
-    assert_not_applied(node.set("a", "", Ttl::Never).await, ErrorKind::NotReady);
-    assert_not_applied(node.get("a").await, ErrorKind::NotReady);
-    assert_not_applied(node.add_voter(1, 1).await, ErrorKind::NotReady);
+}
+
+#[tokio::test]
+async fn only_the_embedding_application_needs_no_token() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let token_file = dir.path().join("token");
+    std::fs::write(&token_file, "r".repeat(32)).unwrap();
+    std::fs::set_permissions(&token_file, Permissions::from_mode(0o600)).unwrap();
+    let settings = builder(&dir.path().join("data")).set("http", ANY_PORT).set("auth", "yes");
+    let node = ready(settings.set("root-token-file", token_file.display())).await;
+
+    node.client().create_namespace("users").await.unwrap();
+    node.client().namespace("users").put("ann", "1").await.unwrap();
+
+    let http = Client::new(node.http_addr().unwrap());
+    assert_eq!(http.get("/v1/kv/users/ann").await.status, 401);
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn library_and_clients_share_values_and_namespaces() {
     let dir = quorate_test_dir::tempdir().unwrap();
     let node = ready(with_listeners(builder(dir.path()))).await;
-    let http = Client::new(node.http_addr().unwrap());
+    let (client, http) = (node.client(), Client::new(node.http_addr().unwrap()));
     let mut redis = Redis::connect(node.resp_addr().unwrap()).await;
 
-    tokio::spawn({
-        let node = node.clone();
-        async move { node.set("count", "41", Ttl::Never).await.unwrap() }
-    })
-    .await
-    .unwrap();
+    client.put("count", "41").await.unwrap();
     assert_eq!(http.get("/v1/kv/default/count").await.json(200)["value"], "41");
     redis.call("INCR count").await;
-    assert_eq!(node.get("count").await.unwrap().unwrap().value, "42");
+    assert_eq!(text(&client, "count").await, "42");
 
-    redis.call("HSET hash field 1").await;
-    assert_eq!(node.get("hash").await.unwrap_err().kind, ErrorKind::InvalidValue);
     redis.call("SELECT 3").await;
     redis.call("SET count 3").await;
-    assert_eq!(node.namespace("3").get("count").await.unwrap().unwrap().value, "3");
+    assert_eq!(text(&client.namespace("3"), "count").await, "3");
 
-    let users = node.namespace("users");
-    assert_not_applied(users.set("ann", "", Ttl::Never).await, ErrorKind::UnknownNamespace);
-    http.put("/v1/namespaces/users", "{}").await.json(200);
+    let users = client.namespace("users");
+    assert_eq!(users.put("ann", "").await.unwrap_err().problem_type(), Some(ProblemType::UnknownNamespace));
+    client.create_namespace("users").await.unwrap();
     http.put("/v1/kv/users/ann", r#"{"value": {"age": 7}}"#).await.json(201);
-    assert_eq!(users.get("ann").await.unwrap().unwrap().value, r#"{"age":7}"#);
-    assert_eq!(node.get("ann").await, Ok(None));
+    assert_eq!(text(&users, "ann").await, r#"{"age":7}"#);
+    assert!(client.get("ann").await.unwrap().is_none());
 
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn dropped_wait_ends_at_the_node_and_gets_no_lock() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let node = ready(builder(dir.path())).await;
+    let client = node.client();
+    let await_waiters = async |count: usize| {
+        eventually("the number of waiters", async || {
+            let metrics = client.call(&ApiRequest::new(Method::GET, "/metrics")).await.unwrap().body;
+            let metrics = String::from_utf8_lossy(&metrics);
+            let gauges = metrics.lines().filter(|line| line.starts_with("quorate_lock_waiters"));
+            let waiters: usize =
+                gauges.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum();
+            (waiters == count).then_some(())
+        })
+        .await;
+    };
+    let held = client.lock("job", MINUTE, Duration::ZERO).await.unwrap();
+
+    // Unlike `Client::lock`, this request releases nothing when it is dropped.
+    let wait = ApiRequest::new(Method::PUT, "/v1/locks/default/job?wait=50s");
+    let wait = wait.json(&r#"{"owner":"abandoned","ttl_ms":60000}"#);
+    tokio::select! {
+        result = client.call(&wait) => panic!("the wait has ended: {result:?}"),
+        () = await_waiters(1) => {}
+    }
+    held.release().await.unwrap();
+
+    await_waiters(0).await;
+    client.lock("job", MINUTE, Duration::ZERO).await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: forms a cluster, and waits for the timeout of a write"]
+async fn silent_node_gets_no_hedge() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let [one, two] = super::two_voters(dir.path()).await;
+    let hedges = Arc::new(AtomicUsize::new(0));
+    let counted = hedges.clone();
+    let client = one.client().timeout(Duration::from_secs(1)).on_attempt(move |attempt| {
+        counted.fetch_add(usize::from(attempt.kind == AttemptKind::Hedge), Ordering::Relaxed);
+    });
+    two.shutdown().await.unwrap();
+
+    client.put("a", "1").await.unwrap_err();
+
+    assert_eq!(hedges.load(Ordering::Relaxed), 0);
 }

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::join_all;
-use quorate_embed::{ErrorKind, Node, NodeError, Outcome, Ttl};
+use futures_util::{FutureExt as _, StreamExt as _};
+use quorate_embed::client::{ClientError, LockError, Outcome, WatchOptions};
+use quorate_embed::{Node, NodeError};
 use tokio::runtime::{self, Handle};
+use tokio::task::unconstrained;
 
-use super::{ANY_PORT, builder, ready, with_listeners};
+use super::{ANY_PORT, builder, ready, text, two_voters, with_listeners};
 use crate::support::{Client, Redis, eventually, own_loopback};
 
 /// The environment variable that marks the subprocess in which the leak test runs alone.
@@ -26,7 +27,7 @@ async fn directory_and_port_are_free_however_a_node_ends() {
     let settings = || builder(dir.path()).set("peer", &address);
 
     let node = ready(settings()).await;
-    node.set("a", "1", Ttl::Never).await.unwrap();
+    node.client().put("a", "1").await.unwrap();
     let in_use = builder(dir.path()).start().await.unwrap_err();
     assert!(matches!(in_use, NodeError::Start(_)), "{in_use}");
 
@@ -42,7 +43,7 @@ async fn directory_and_port_are_free_however_a_node_ends() {
     drop(TcpListener::bind(&address).unwrap());
 
     let node = ready(settings().set("resp", ANY_PORT)).await;
-    assert_eq!(node.get("a").await.unwrap().unwrap().value, "1");
+    assert_eq!(text(&node.client(), "a").await, "1");
     Redis::connect(node.resp_addr().unwrap()).await.send(b"SHUTDOWN\r\n").await;
     assert_eq!(node.stopped().await, Ok(()));
     assert_eq!(node.ready().await, Err(NodeError::ShutDown));
@@ -57,39 +58,62 @@ fn directory_is_free_when_the_runtime_ends_before_the_node() {
 
     new_runtime().block_on(async {
         assert!(matches!(orphan.stopped().await, Err(NodeError::Failed(_))));
-        assert_eq!(orphan.get("a").await.unwrap_err().kind, ErrorKind::NotReady);
+        assert!(matches!(orphan.client().get("a").await, Err(ClientError::Closed(_))));
         ready(builder(dir.path())).await.shutdown().await.unwrap();
     });
 }
 
 #[tokio::test]
-async fn shutdown_finishes_the_writes_in_flight() {
+async fn client_keeps_its_node_running_until_it_is_dropped() {
     let dir = quorate_test_dir::tempdir().unwrap();
-    let node = ready(builder(dir.path())).await;
+    let client = ready(builder(dir.path())).await.client();
 
-    // `biased` polls the writes first, so they are all in flight when the shutdown begins.
-    let writes = join_all((0..50).map(|number| node.set(number.to_string(), "", Ttl::Never)));
-    let (written, stopped) = tokio::join!(biased; writes, node.shutdown());
+    client.put("a", "1").await.unwrap();
+    drop(client);
 
-    assert_eq!(stopped, Ok(()));
-    assert!(written.iter().all(Result::is_ok), "{written:?}");
+    assert_eq!(text(&ready(builder(dir.path())).await.client(), "a").await, "1");
 }
 
 #[tokio::test]
-#[ignore = "slow: forms a cluster, and waits for the grace period of a shutdown"]
+async fn shutdown_ends_the_calls_of_a_client_that_is_not_polled() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let node = ready(builder(dir.path()).set("drain-timeout", "60s")).await;
+    let (client, hour) = (node.client(), Duration::from_secs(3600));
+    let watch = client.watch(WatchOptions::with_prefix("user:")).await.unwrap();
+    let _held = client.lock("job", hour, Duration::ZERO).await.unwrap();
+    let mut waiting = Box::pin(client.lock("job", hour, hour));
+    assert!((&mut waiting).now_or_never().is_none());
+
+    let rest = async {
+        assert_eq!(node.shutdown().await, Ok(()));
+        (watch.collect::<Vec<_>>().await, waiting.await)
+    };
+    let (events, waited) = tokio::time::timeout(Duration::from_secs(30), rest).await.unwrap();
+
+    assert!(matches!(events[..], [Err(ClientError::Closed(_))]), "{events:?}");
+    assert!(matches!(waited, Err(LockError::Client(_))), "{waited:?}");
+    await_files_closed(dir.path()).await;
+
+    // A call that is refused at once needs no second poll. The budget of a task must not interrupt the first.
+    let error = unconstrained(client.put("a", "1")).now_or_never().unwrap().unwrap_err();
+    assert!(matches!(error, ClientError::Closed(_)), "{error}");
+    assert_eq!(error.outcome(), Outcome::NotApplied);
+}
+
+#[tokio::test]
+#[ignore = "slow: forms a cluster, and stops it without a quorum"]
 async fn shutdown_without_a_quorum_ends_a_write_with_an_unknown_outcome() {
     let dir = quorate_test_dir::tempdir().unwrap();
-    let settings = |id: u64| builder(&dir.path().join(id.to_string())).set("id", id).set("peer", ANY_PORT);
-    let one = ready(settings(1).set("rebalance", "no").set("drain-timeout", "6s")).await;
-    let two = ready(settings(2).set("seeds", one.peer_addr().unwrap())).await;
-    one.add_voter(1, 2).await.unwrap();
+    let [one, two] = two_voters(dir.path()).await;
+    let client = one.client();
+    client.put("a", "0").await.unwrap();
     two.shutdown().await.unwrap();
 
-    // The write must not keep the directory locked until its own deadline, which is in a minute.
-    let both = async { tokio::join!(biased; one.set("a", "1", Ttl::Never), one.shutdown()) };
-    let (written, stopped) = tokio::time::timeout(Duration::from_secs(40), both).await.unwrap();
+    // The write's deadline and the grace period of network clients are both about a minute away.
+    let both = async { tokio::join!(biased; client.put("a", "1"), one.shutdown()) };
+    let (written, stopped) = tokio::time::timeout(Duration::from_secs(30), both).await.unwrap();
 
-    assert_eq!(written.unwrap_err().outcome, Some(Outcome::Unknown));
+    assert_eq!(written.unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!(stopped, Ok(()));
     assert_eq!(files_open_in(dir.path()), 0);
 }
@@ -104,7 +128,7 @@ async fn loss_of_the_data_directory_reaches_the_caller() {
 
     assert!(matches!(error, NodeError::Failed(_)), "{error}");
     assert_eq!(node.shutdown().await, Err(error));
-    assert_eq!(node.delete("a").await.unwrap_err().outcome, Some(Outcome::NotApplied));
+    assert_eq!(node.client().delete("a").await.unwrap_err().outcome(), Outcome::NotApplied);
 }
 
 #[test]
@@ -147,7 +171,7 @@ async fn restart_often() {
             // Each value has 256 KiB of random bytes, which do not compress.
             for number in 0..4 * VALUES_MIB {
                 let noise = (0..32 << 10).flat_map(|_| quorate_runtime::random::bits64().to_le_bytes());
-                node.set(number.to_string(), noise.collect::<Vec<_>>(), Ttl::Never).await.unwrap();
+                node.client().put(number.to_string(), noise.collect::<Vec<_>>()).await.unwrap();
             }
         }
         let _clients = use_features(&node).await;
@@ -177,7 +201,7 @@ async fn restart_often() {
 /// Makes a group panic while the node runs, and again when it replays its log beside groups that are intact.
 async fn fail_with_open_groups(dir: &Path) {
     let node = ready(builder(dir).set("request-timeout", "1s")).await;
-    node.set(POISON_KEY, "", Ttl::Never).await.unwrap_err();
+    node.client().put(POISON_KEY, "").await.unwrap_err();
     node.stopped().await.unwrap_err();
 
     // The start itself fails if the log has recorded that the write was committed.

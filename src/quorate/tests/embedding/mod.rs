@@ -5,11 +5,13 @@ mod axum_cache;
 mod keys;
 mod lifecycle;
 mod mixed_cluster;
+mod runtimes;
 mod settings;
 mod three_nodes;
 
 use std::path::Path;
 
+use quorate_embed::client::Client as NodeClient;
 use quorate_embed::{Builder, Node};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -34,6 +36,19 @@ async fn ready(builder: Builder) -> Node {
     let node = builder.start().await.unwrap();
     node.ready().await.unwrap();
     node
+}
+
+/// Starts a cluster whose only data group needs both of its nodes for a quorum.
+async fn two_voters(dir: &Path) -> [Node; 2] {
+    let settings = |id: u64| builder(&dir.join(id.to_string())).set("id", id).set("peer", ANY_PORT);
+    let one = ready(settings(1).set("groups", 1).set("rebalance", "no").set("drain-timeout", "60s")).await;
+    let two = ready(settings(2).set("seeds", one.peer_addr().unwrap())).await;
+    one.client().add_voter(1, 2).await.unwrap();
+    [one, two]
+}
+
+async fn text(client: &NodeClient, key: &str) -> String {
+    String::from_utf8(client.get(key).await.unwrap().unwrap().value.bytes().to_vec()).unwrap()
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::net::TcpListener;
 
-use quorate_embed::{Builder, Condition, ErrorKind, Ttl};
+use quorate_embed::Builder;
+use quorate_embed::client::Put;
 
 #[tokio::test]
 async fn three_nodes_survive_the_loss_of_one() -> anyhow::Result<()> {
@@ -28,18 +29,19 @@ async fn three_nodes_survive_the_loss_of_one() -> anyhow::Result<()> {
     tokio::try_join!(one.ready(), two.ready(), three.ready())?;
 
     // Every node sees a write as soon as it is acknowledged.
-    let version = one.set("colour", "red", Ttl::Never).await?;
-    let taken = two.set_if("colour", "green", Ttl::Never, Condition::Absent).await;
-    assert_eq!(taken.map_err(|error| error.kind), Err(ErrorKind::VersionMismatch));
+    let written = one.client().put("colour", "red").await?;
+    let taken = two.client().put("colour", Put::new("green").if_absent()).await;
+    assert!(taken.is_err_and(|error| error.is_version_mismatch()));
 
     // Two nodes are still a quorum.
     one.shutdown().await?;
-    three.set_if("colour", "blue", Ttl::Never, Condition::Version(version)).await?;
+    three.client().put("colour", Put::new("blue").if_version(written.version)).await?;
 
     // The first node opens its directory again, and catches up.
     let one = start(1).await?;
     one.ready().await?;
-    assert_eq!(one.get("colour").await?.map(|entry| entry.value), Some("blue".into()));
+    let entry = one.client().get("colour").await?;
+    assert!(entry.is_some_and(|entry| entry.value.text() == Some("blue")));
 
     tokio::try_join!(one.shutdown(), two.shutdown(), three.shutdown())?;
     Ok(())

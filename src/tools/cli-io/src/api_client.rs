@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
-use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails, TlsPolicy, tls_from_files};
-use quorate_primitives::outcome::Outcome;
+use quorate_client::{
+    ApiRequest, Client, ClientError, HttpPeers, Outcome, ProblemDetails, TlsPolicy, tls_from_files,
+};
 use quorate_transport::tls::Dialer;
 use serde::de::DeserializeOwned;
 
@@ -234,11 +235,9 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
         ClientError::NoResponse { is_write: true, .. } => {
             let title = "The response was lost".to_owned();
             let outcome = Some(Outcome::Unknown);
-            failure_of(
-                ProblemDetails { status: 504, title, detail, outcome, ..ProblemDetails::default() },
-                true,
-                about,
-            )
+            let mut problem = ProblemDetails::default();
+            (problem.status, problem.title, problem.detail, problem.outcome) = (504, title, detail, outcome);
+            failure_of(problem, true, about)
         }
         ClientError::NoResponse { .. } => {
             Failure::unavailable("No response", detail).suggest_command("status")
@@ -251,6 +250,7 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
             };
             Failure::unavailable(UNREACHABLE, detail).hint(hint)
         }
+        _ => Failure::unavailable("Request failed", detail),
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_primitives::outcome::Outcome;
+use quorate_client::Outcome;
 use quorate_primitives::redact::redact_urls_in;
 use serde_json::{Value, json};
 

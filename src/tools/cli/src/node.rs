@@ -12,9 +12,9 @@ use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm, needs_confirmation};
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::plural;
+use quorate_client::Outcome;
 use quorate_cluster::limits::META_VOTERS_TARGET;
 use quorate_primitives::NodeId;
-use quorate_primitives::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional};
-use quorate_primitives::outcome::Outcome;
+use quorate_client::Outcome;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use serde_json::json;

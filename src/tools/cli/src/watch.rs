@@ -24,7 +24,9 @@ pub(crate) struct WatchArgs {
 
 /// Prints a line for each change. After a lost connection, resumes from its cursor on any endpoint.
 pub(crate) async fn run(mut session: ApiSession, args: WatchArgs) -> Result<(), Failure> {
-    let options = WatchOptions { prefix: args.prefix, values: !args.keys_only, ..WatchOptions::default() };
+    let mut options = WatchOptions::default();
+    options.prefix = args.prefix;
+    options.values = !args.keys_only;
     let mut changes = session.client.inner().namespace(&args.ns).changes(options);
     while !session.output.closed {
         let event = changes.receive().await.map_err(read_failed)?;

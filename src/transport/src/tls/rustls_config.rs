@@ -62,8 +62,14 @@ pub(super) fn verify_node(
     }
 }
 
+/// Returns the default provider of the process, which an application that embeds a node may have installed,
+/// or else `ring`. Without the feature `ring`, the features of the application's rustls decide.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    #[cfg(feature = "ring")]
+    if CryptoProvider::get_default().is_none() {
+        return Arc::new(rustls::crypto::ring::default_provider());
+    }
+    ClientConfig::builder().crypto_provider().clone()
 }
 
 fn server() -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, rustls::Error> {

@@ -171,7 +171,10 @@ impl LocalCopy {
     async fn read_near_cache(&self, server: &Server, shared: &Shared) -> Option<()> {
         // No entry gets this old, so only the change feed can remove a stale one.
         let max_age = Duration::from_secs(3600);
-        let options = NearCacheOptions { prefix: PREFIX.to_owned(), max_age, max_bytes: 1 << 20 };
+        let mut options = NearCacheOptions::default();
+        options.prefix = PREFIX.to_owned();
+        options.max_age = max_age;
+        options.max_bytes = 1 << 20;
         let cache = NearCache::new(server.http_client(), options);
         loop {
             let rounds = shared.lock().active.clone();
@@ -187,8 +190,9 @@ impl LocalCopy {
     async fn follow_feed(&self, server: &Server, shared: &Shared) -> Option<()> {
         let client = server.http_client();
         let after = self.contents.lock().cursor.clone();
-        let mut changes =
-            client.changes(WatchOptions { prefix: PREFIX.to_owned(), after, ..WatchOptions::default() });
+        let mut options = WatchOptions::with_prefix(PREFIX);
+        options.after = after;
+        let mut changes = client.changes(options);
 
         loop {
             let event = changes.next().await.ok()?;
@@ -199,7 +203,8 @@ impl LocalCopy {
                 }
                 ChangeEvent::Removed { key, version, .. } => self.contents.lock().update(&key, version, None),
                 ChangeEvent::Put { entry: None, .. } | ChangeEvent::Progress => {}
-                ChangeEvent::Reset | ChangeEvent::Flushed { .. } | ChangeEvent::Invalidated => {
+                // A reset, a flush or an invalidation does not name its keys.
+                _ => {
                     let names = string_names(shared.lock().unchecked());
                     let entries =
                         futures_util::future::join_all(names.iter().map(|name| client.get(name))).await;

@@ -34,6 +34,7 @@ const ABSENT_TTL: Duration = Duration::from_secs(60);
 
 /// Why [`Cache::get_or_load`] failed. `E` is the loader's error.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LoadError<E> {
     /// The cache cannot serve requests at present, and [`Cache::fail_open`] is off.
     #[error("the cache is unavailable")]

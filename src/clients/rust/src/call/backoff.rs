@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_runtime::random;
+use crate::random;
 
 const FIRST: Duration = Duration::from_millis(20);
 const MAX: Duration = Duration::from_millis(400);

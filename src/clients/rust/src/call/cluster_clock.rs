@@ -6,9 +6,9 @@ use std::fmt;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_runtime::clock;
 use tokio::time::Instant;
 
+use crate::clock;
 use crate::millis;
 
 /// The time in a response that took longer than this is too imprecise to replace a current estimate.
@@ -44,7 +44,7 @@ pub(crate) struct ClusterClock {
 
 impl Default for ClusterClock {
     fn default() -> Self {
-        Self::with_wall_clock(|| clock::wall_ms().as_ms())
+        Self::with_wall_clock(clock::wall_ms)
     }
 }
 

@@ -33,6 +33,7 @@ pub struct AttemptReport {
 
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum AttemptResult {
     /// A response with this HTTP status arrived.
     Status(u16),
@@ -46,6 +47,7 @@ pub enum AttemptResult {
 
 /// Why an attempt was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum AttemptKind {
     /// It is the first attempt of its call.
     First,
@@ -84,7 +86,9 @@ impl Reporter<'_> {
     pub(super) fn finish(mut self, result: &Result<Received, PeerError>) {
         self.report.result = match result {
             Ok(received) => AttemptResult::Status(received.status.as_u16()),
-            Err(PeerError::Unreachable(_) | PeerError::Untrusted(_)) => AttemptResult::Unreachable,
+            Err(PeerError::Unreachable(_) | PeerError::Untrusted(_) | PeerError::Closed(_)) => {
+                AttemptResult::Unreachable
+            }
             Err(PeerError::NoResponse(_)) => AttemptResult::NoResponse,
         };
     }

@@ -60,7 +60,7 @@ impl Client {
             call.next_success().await?;
             Ok(call.responder())
         };
-        if probe.delivery != Delivery::Hedged {
+        if probe.delivery != Delivery::Hedged || self.peers.is_in_process() {
             return send().await;
         }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crc::{CRC_16_XMODEM, Crc};
 use hyper::header::HeaderValue;
-use quorate_runtime::random;
 use serde::Deserialize;
 
 use crate::parse_endpoint;
+use crate::random;
 
 const SLOTS: u16 = 16_384;
 /// The CRC16 that maps keys to slots (Redis Cluster specification, "Key distribution model").

@@ -6,7 +6,7 @@ mod request_subject;
 use std::fmt;
 use std::process::ExitCode;
 
-use quorate_primitives::outcome::Outcome;
+use quorate_client::Outcome;
 
 pub(crate) use self::problem::failure_of;
 pub use self::request_subject::{KeyName, NAMESPACE_DEFAULT, Subject, quote};

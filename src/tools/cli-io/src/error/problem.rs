@@ -1,8 +1,7 @@
 //! Converts a server's problem details (the JSON body of an HTTP error) to a CLI failure, with a hint where
 //! one helps.
 
-use quorate_client::ProblemDetails;
-use quorate_primitives::outcome::Outcome;
+use quorate_client::{Outcome, ProblemDetails};
 
 use super::{Exit, Failure, Hint, Subject};
 
@@ -109,7 +108,9 @@ mod tests {
     fn failed(kind: &str, status: u16, about: &Subject) -> Failure {
         let r#type = format!("/problems/{kind}");
         let outcome = Some(Outcome::NotApplied);
-        failure_of(ProblemDetails { status, r#type, outcome, ..ProblemDetails::default() }, true, about)
+        let mut problem = ProblemDetails::default();
+        (problem.status, problem.r#type, problem.outcome) = (status, r#type, outcome);
+        failure_of(problem, true, about)
     }
 
     #[test]
@@ -145,8 +146,9 @@ mod tests {
 
     #[test]
     fn server_error_without_outcome_is_unknown() {
-        let failure =
-            failure_of(ProblemDetails { status: 502, ..ProblemDetails::default() }, true, &Subject::Cluster);
+        let mut problem = ProblemDetails::default();
+        problem.status = 502;
+        let failure = failure_of(problem, true, &Subject::Cluster);
         assert_eq!((failure.exit, failure.outcome), (Exit::Unknown, Some(Outcome::Unknown)));
         assert_eq!(failure.title, "HTTP status 502");
     }

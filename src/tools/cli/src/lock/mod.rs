@@ -114,7 +114,7 @@ async fn acquire(
 
     result.map_err(|error| match error {
         LockError::Client(error) => write_failed(error),
-        LockError::Timeout { .. } | LockError::Lost(_) => {
+        _ => {
             let detail = format!("another owner has the lock {:?}, or is waiting for it", args.name);
             Failure::new(Exit::Conflict, "Lock not acquired", detail).hint("try again later, or raise --wait")
         }

@@ -106,7 +106,9 @@ impl KafkaMirror {
         // The scan cursor of the full copy's next page: empty for the first page, and `None` once the copy
         // is complete.
         let mut page = after.is_none().then(String::new);
-        let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
+        let mut options = WatchOptions::default();
+        options.prefix = self.prefix.clone();
+        options.after = after;
         let mut changes = self.from.changes(options);
         let mut saved_at = Instant::now();
         changes.ensure_connected().await.map_err(read_failed)?;

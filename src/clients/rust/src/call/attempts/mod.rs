@@ -21,7 +21,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use quorate_runtime::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
@@ -34,7 +33,7 @@ use crate::request::Delivery;
 use crate::routing::{Candidate, Endpoint};
 use crate::{
     ApiRequest, ApiResponse, Client, ClientError, Outcome, PeerError, ProblemDetails, ProblemType,
-    ResponseBody, after, headers,
+    ResponseBody, after, headers, random,
 };
 
 /// The most attempts of one call that are in flight at once.
@@ -327,7 +326,8 @@ impl<'a> Call<'a> {
             }),
         }
         *self.last_activity.lock() = sent;
-        self.next = if self.request.delivery == Delivery::Hedged { Next::Hedge } else { Next::Nothing };
+        let may_hedge = self.request.delivery == Delivery::Hedged && !self.client.peers.is_in_process();
+        self.next = if may_hedge { Next::Hedge } else { Next::Nothing };
 
         // Only the client's whole hedge delay makes an endpoint avoided, however early this call hedges.
         let unanswered =
@@ -480,6 +480,10 @@ impl<'a> Call<'a> {
             PeerError::NoResponse(detail) => return self.retry_lost(detail),
             PeerError::Unreachable(detail) => (detail, false),
             PeerError::Untrusted(detail) => (detail, true),
+            PeerError::Closed(detail) => {
+                self.next = Next::Nothing;
+                return self.record(ClientError::Closed(detail));
+            }
         };
 
         endpoint.report_broken();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_backup_import::redis_client::RedisReply;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn;
-use quorate_client::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts};
+use quorate_mirror::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts};
 use quorate_node::{MirroredState, PartAssembler, decode_states};
 use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_primitives::time::{GroupTime, UnixTime};

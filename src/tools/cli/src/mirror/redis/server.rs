@@ -11,8 +11,9 @@ use quorate_backup_import::redis_client::{RedisAddress, RedisConnection, RedisRe
 use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::{notice, warn};
-use quorate_client::{ClientError, MirrorError, MirrorErrorScope};
+use quorate_client::ClientError;
 use quorate_commands::protocol::encode;
+use quorate_mirror::{MirrorError, MirrorErrorScope};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 

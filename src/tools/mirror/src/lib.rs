@@ -8,6 +8,8 @@
 //! two mirrors may do the same work. For any other destination, the mirror delivers the states of each key
 //! in order. For that, a transfer first *claims* its key (see `claims`).
 
+#![forbid(unsafe_code)]
+
 mod backlog;
 mod claims;
 mod cluster;
@@ -27,6 +29,9 @@ use futures_util::stream::FuturesUnordered;
 use hyper::Method;
 use hyper::header::HeaderName;
 use parking_lot::Mutex;
+use quorate_client::{
+    ApiRequest, ApiResponse, ChangeStream, Client, ClientError, RawEvent, WatchOptions, decode_key, encode,
+};
 use quorate_runtime::clock;
 use serde::Deserialize;
 use serde_json::json;
@@ -39,9 +44,6 @@ pub use self::cluster::ClusterDestination;
 pub use self::destination::{
     KeyStates, KeysPage, MergedStates, MirrorDestination, MirrorError, MirrorErrorScope, StateParts,
 };
-use crate::entry::decode_key;
-use crate::watch::RawEvent;
-use crate::{ApiRequest, ApiResponse, ChangeStream, Client, ClientError, WatchOptions, encode};
 
 /// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
@@ -177,7 +179,10 @@ impl<D: MirrorDestination> Mirror<D> {
         let after = retry_temporary(|| self.to.saved_cursor()).await?;
         // `in_sync` is false while a full copy is needed.
         let mut in_sync = after.is_some();
-        let options = WatchOptions { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
+        let mut options = WatchOptions::with_prefix(&self.prefix);
+        options.values = false;
+        options.progress = PROGRESS;
+        options.after = after;
         let mut changes = self.from.changes(options);
         // A stream without a cursor would skip changes when it reconnects, so the copy waits for the first
         // event.
@@ -209,7 +214,7 @@ impl<D: MirrorDestination> Mirror<D> {
             backlog.cursor = changes.cursor().map(str::to_owned);
             // The copy may miss a key that was created while it ran, and only the key's event delivers it. So
             // progress from before the end of the copy does not show that the mirror has caught up.
-            backlog.caught_up_ns = changes.caught_up_ns().filter(|caught_up_ns| *caught_up_ns >= copied_ns);
+            backlog.caught_up_ns = caught_up_ns(changes).filter(|caught_up_ns| *caught_up_ns >= copied_ns);
             self.backlog_changed.notify_one();
         }
         Ok(false)
@@ -368,15 +373,22 @@ impl<D: MirrorDestination> Mirror<D> {
             None => json!({ "key_b64": BASE64.encode(key) }),
         });
         let body = json!({ "keys": requested.collect::<Vec<_>>() });
-        let path = format!("/v1/mirror/{}/states?{query}", encode(self.from.namespace.as_bytes()));
+        let path = format!("/v1/mirror/{}/states?{query}", encode(self.from.namespace_name().as_bytes()));
         ApiRequest::new(Method::POST, path).json(&body).idempotent()
     }
+}
+
+/// Returns the time up to which all changes have been received, in ns on the boot clock. The clock is read
+/// before the age, so that a delay between the two readings only makes the result earlier.
+fn caught_up_ns(changes: &ChangeStream) -> Option<u64> {
+    let now_ns = clock::boot_ns();
+    Some(now_ns.saturating_sub(changes.age()?.as_nanos() as u64))
 }
 
 /// Returns a page of the keys in a client's namespace.
 async fn scan(of: &Client, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
     let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
-    let namespace = encode(of.namespace.as_bytes());
+    let namespace = encode(of.namespace_name().as_bytes());
     let prefix = encode(prefix.as_bytes());
     let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
     let page: ScanPage = of.call(&ApiRequest::new(Method::GET, path)).await?.parse()?;

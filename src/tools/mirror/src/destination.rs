@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
+use quorate_client::{ClientError, ResponseBody};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::{ClientError, ResponseBody};
-
 /// How long a transfer waits for the source to send more data, and for another cluster to accept a part.
-pub(super) const PART_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const PART_TIMEOUT: Duration = Duration::from_secs(20);
 const PART_BYTES_MAX: usize = 16 << 20;
 
 /// A store that a [`Mirror`](super::Mirror) writes to. The mirror calls the methods concurrently, and repeats
@@ -131,7 +130,7 @@ pub struct StateParts {
 }
 
 impl StateParts {
-    pub(super) fn new(key: Bytes, body: ResponseBody, read_ms: RangeInclusive<u64>) -> Self {
+    pub(crate) fn new(key: Bytes, body: ResponseBody, read_ms: RangeInclusive<u64>) -> Self {
         Self { key, read_ms, body, received: BytesMut::new() }
     }
 

@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use hyper::Method;
+use quorate_client::{ApiRequest, Client, ClientError, encode};
 use serde::Deserialize;
 
-use super::destination::PART_TIMEOUT;
-use super::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts, scan};
-use crate::{ApiRequest, Client, ClientError, encode};
+use crate::destination::PART_TIMEOUT;
+use crate::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts, scan};
 
 /// A namespace of another cluster.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ struct MirroredCluster {
 }
 
 impl ClusterDestination {
-    pub(super) async fn new(from: &Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
+    pub(crate) async fn new(from: &Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
         let source = cluster(from).await?;
         let target = cluster(&to).await?;
         if source.cluster_id == target.cluster_id {
@@ -38,7 +38,7 @@ impl ClusterDestination {
         }
         let destination = Self {
             cursors: to.namespace(&target.cursors),
-            cursor_key: format!("{}/{}/{prefix}", source.cluster_id, from.namespace),
+            cursor_key: format!("{}/{}/{prefix}", source.cluster_id, from.namespace_name()),
             client: to,
             source_id: source.cluster_id,
         };
@@ -48,7 +48,8 @@ impl ClusterDestination {
     }
 
     fn merge_request(&self, states: Bytes) -> ApiRequest {
-        let path = format!("/v1/mirror/{}?from={}", encode(self.client.namespace.as_bytes()), self.source_id);
+        let path =
+            format!("/v1/mirror/{}?from={}", encode(self.client.namespace_name().as_bytes()), self.source_id);
         ApiRequest::new(Method::POST, path).bytes(states).idempotent()
     }
 }
@@ -91,6 +92,6 @@ impl MirrorDestination for ClusterDestination {
 }
 
 async fn cluster(client: &Client) -> Result<MirroredCluster, ClientError> {
-    let path = format!("/v1/mirror/{}", encode(client.namespace.as_bytes()));
+    let path = format!("/v1/mirror/{}", encode(client.namespace_name().as_bytes()));
     client.call(&ApiRequest::new(Method::GET, path)).await?.parse()
 }

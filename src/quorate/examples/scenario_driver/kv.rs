@@ -65,7 +65,7 @@ impl Driver {
             }
 
             "watch" => {
-                let options = WatchOptions { prefix: prefix(request)?, ..WatchOptions::default() };
+                let options = WatchOptions::with_prefix(prefix(request)?);
                 let watch = client.watch(options).await?;
                 self.watches.lock().insert(request.id, Arc::new(Mutex::new(watch)));
                 json!(true)
@@ -117,7 +117,6 @@ async fn next_events(watch: &mut Watch, count: usize) -> Result<Value, Failure> 
     let mut events = Vec::new();
     while events.len() < count {
         events.push(match watch.try_next().await?.ok_or_else(|| invalid("the watch has ended"))? {
-            ChangeEvent::Progress => json!({ "type": "progress" }),
             ChangeEvent::Reset => json!({ "type": "reset" }),
             ChangeEvent::Flushed { .. } | ChangeEvent::Invalidated => json!({ "type": "invalidate" }),
             ChangeEvent::Put { key, version, entry, .. } => {
@@ -133,9 +132,11 @@ async fn next_events(watch: &mut Watch, count: usize) -> Result<Value, Failure> 
                     RemovalCause::Delete => "delete",
                     RemovalCause::Expire => "expire",
                     RemovalCause::Evict => "evict",
+                    _ => "unknown",
                 };
                 json!({ "type": name, "key": key_json(&key), "version": version.to_string() })
             }
+            other => return Err(invalid(format!("unexpected event {other:?}"))),
         });
     }
     Ok(Value::Array(events))
@@ -174,6 +175,7 @@ fn results(
                 json!({ "ok": existed })
             }
             Ok(OperationResult::Incr(value)) => json!({ "ok": value.to_string() }),
+            Ok(other) => return Err(invalid(format!("unexpected result {other:?}"))),
             Err(error) => Failure::from(error).reply(request),
         });
     }

@@ -11,25 +11,25 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::KeyBatch;
+use crate::KeyBatch;
 
 /// The keys whose states are on their way to the destination.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(crate) struct Claims {
     /// The number of claims on each key, including one that still waits.
     counts: Mutex<BTreeMap<Bytes, usize>>,
     released: Notify,
 }
 
 /// Releases its keys when it is dropped.
-pub(super) struct Claim<'a> {
+pub(crate) struct Claim<'a> {
     claims: &'a Claims,
     keys: Vec<Bytes>,
 }
 
 impl Claims {
     /// Claims those of `keys` that are free. Removes the others from `keys`, and returns them.
-    pub(super) fn claim_free(&self, keys: &mut KeyBatch) -> (Claim<'_>, KeyBatch) {
+    pub(crate) fn claim_free(&self, keys: &mut KeyBatch) -> (Claim<'_>, KeyBatch) {
         let mut counts = self.counts.lock();
         let (busy, free): (KeyBatch, KeyBatch) =
             std::mem::take(keys).into_iter().partition(|(key, _)| counts.contains_key(key));
@@ -40,7 +40,7 @@ impl Claims {
 
     /// Claims a key, and waits until an earlier claim is released. Only one caller at a time may wait for a
     /// key.
-    pub(super) async fn claim(&self, key: &Bytes) -> Claim<'_> {
+    pub(crate) async fn claim(&self, key: &Bytes) -> Claim<'_> {
         // Register the claim before waiting. Otherwise the batches could claim a busy key again and again,
         // and starve this caller.
         *self.counts.lock().entry(key.clone()).or_default() += 1;
@@ -55,7 +55,7 @@ impl Claims {
     }
 
     /// Returns the keys that are claimed.
-    pub(super) fn keys(&self) -> KeyBatch {
+    pub(crate) fn keys(&self) -> KeyBatch {
         self.counts.lock().keys().map(|key| (key.clone(), None)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! A driver that runs this client in the test scenarios that the clients for all languages share.
+//! A driver that runs the Rust client in the test scenarios that the clients for all languages share.
 //!
 //! The test suite in `cluster-tests/python/compat/packages` starts this program, sends it one JSON request
 //! per line, and reads one JSON reply for each. The suite also acts as the origin, the service from which
@@ -21,6 +21,7 @@ use quorate_client::{
     ApiRequest, Cache, Client, ClientError, ClientOptions, LoadError, LockError, LockGuard, Outcome, Put,
     Serializer, SerializerError, Watch, tls_from_files,
 };
+use quorate_embed::{Builder, NodeError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::RwLock;
@@ -31,6 +32,7 @@ const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
 const ORIGIN_CONNECTIONS_MAX: usize = 256;
 /// `hit_cost` rounds its number of measurements up to a multiple of this.
 const HIT_COST_ROUNDS: usize = 10;
+const EMBEDDED_MEMORY_BYTES: u64 = 256 << 20;
 
 /// The program's only argument, as JSON.
 #[derive(Deserialize)]
@@ -54,6 +56,27 @@ struct Config {
     timeout_ms: Option<u64>,
     /// With `reversed`, loaded values are stored in a format that is not JSON.
     serializer: Option<String>,
+    /// If it is set, the client is that of a node in this process, and `endpoints` are not used.
+    embedded: Option<EmbeddedNode>,
+}
+
+/// The settings of a node that joins the suite's cluster.
+#[derive(Deserialize)]
+struct EmbeddedNode {
+    data_dir: PathBuf,
+    seeds: String,
+}
+
+impl EmbeddedNode {
+    /// Starts the node, and returns the client that keeps it running.
+    async fn start(self) -> Result<Client, NodeError> {
+        let builder = Builder::new(self.data_dir, EMBEDDED_MEMORY_BYTES).set("log-segment", "1MiB");
+        let builder = builder.set("auto-id", "yes").set("peer", "127.0.0.1:0").set("seeds", self.seeds);
+
+        let node = builder.start().await?;
+        node.ready().await?;
+        Ok(node.client())
+    }
 }
 
 /// A request, or an operation or a comparison within one.
@@ -155,6 +178,7 @@ impl From<ClientError> for Failure {
             ClientError::NoResponse { .. } => "timeout".to_owned(),
             ClientError::Rejected(problem) if problem.kind().is_empty() => format!("http-{}", problem.status),
             ClientError::Rejected(problem) => problem.kind().to_owned(),
+            _ => "other".to_owned(),
         };
         Self { name, message: error.to_string(), cause: Some(error) }
     }
@@ -166,7 +190,7 @@ impl From<LoadError<ClientError>> for Failure {
             LoadError::Unavailable(error) | LoadError::Client(error) => error.into(),
             LoadError::Load(_) | LoadError::SharedLoad(_) => Self::new("load", error.to_string()),
             LoadError::WaitTimeout { .. } => Self::new("wait-timeout", error.to_string()),
-            LoadError::Serializer(_) | LoadError::UnrequestedKey(_) => Self::new("other", error.to_string()),
+            _ => Self::new("other", error.to_string()),
         }
     }
 }
@@ -177,6 +201,7 @@ impl From<LockError> for Failure {
             LockError::Client(error) => error.into(),
             LockError::Timeout { .. } => Self::new("lock-timeout", error.to_string()),
             LockError::Lost(_) => Self::new("lock-lost", error.to_string()),
+            _ => Self::new("other", error.to_string()),
         }
     }
 }
@@ -223,35 +248,34 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(config: Config) -> Result<Self, ClientError> {
-        let defaults = ClientOptions::default();
-        let mut options = ClientOptions {
-            endpoints: config.endpoints,
-            token: config.token,
-            ca_file: config.ca_file,
-            timeout: config.timeout_ms.map_or(defaults.timeout, Duration::from_millis),
-            hedge_delay: config.hedge_delay_ms.map_or(defaults.hedge_delay, Duration::from_millis),
-            max_connections: config.max_connections.unwrap_or(defaults.max_connections),
-            discovery: config.discovery,
-            ..defaults
-        };
+    async fn new(config: Config) -> Result<Self, Box<dyn Error>> {
+        let mut options = ClientOptions::default();
+        options.endpoints = config.endpoints;
+        options.token = config.token;
+        options.ca_file = config.ca_file;
+        options.timeout = config.timeout_ms.map_or(options.timeout, Duration::from_millis);
+        options.hedge_delay = config.hedge_delay_ms.map_or(options.hedge_delay, Duration::from_millis);
+        options.max_connections = config.max_connections.unwrap_or(options.max_connections);
+        options.discovery = config.discovery;
         if let Some(cert_and_key) = config.cert_file.as_deref().zip(config.key_file.as_deref()) {
             options.tls = Some(tls_from_files(options.ca_file.take().as_deref(), Some(cert_and_key))?);
         }
-        let client =
-            Client::new(options.clone())?.namespace(config.namespace.as_deref().unwrap_or("default"));
+
+        let client = match config.embedded {
+            Some(embedded) => embedded.start().await?.timeout(options.timeout),
+            None => Client::new(options.clone())?,
+        };
+        let client = client.namespace(config.namespace.as_deref().unwrap_or("default"));
 
         let is_reversed = config.serializer.is_some_and(|name| name == "reversed");
         let mut cache = Cache::new(client.clone()).serializer(Format { is_reversed });
         cache = with(cache, config.lease_ms, Cache::lease);
         cache = with(cache, config.load_max_ms, Cache::load_max);
 
-        let origin = Client::new(ClientOptions {
-            endpoints: vec![config.origin],
-            timeout: ORIGIN_TIMEOUT,
-            max_connections: ORIGIN_CONNECTIONS_MAX,
-            ..ClientOptions::default()
-        })?;
+        let mut origin_options = ClientOptions::default();
+        origin_options.endpoints = vec![config.origin];
+        origin_options.max_connections = ORIGIN_CONNECTIONS_MAX;
+        let origin = Client::new(origin_options)?.timeout(ORIGIN_TIMEOUT);
         Ok(Self { options, client, cache, origin, locks: Mutex::default(), watches: Mutex::default() })
     }
 
@@ -396,7 +420,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let config = std::env::args().nth(1).ok_or("usage: scenario_driver JSON")?;
     let runtime = tokio::runtime::Runtime::new()?;
     let _entered = runtime.enter();
-    let driver = Arc::new(Driver::new(serde_json::from_str(&config)?)?);
+    let driver = Arc::new(runtime.block_on(Driver::new(serde_json::from_str(&config)?))?);
     println!("{}", json!({ "ready": true }));
     for line in std::io::stdin().lines() {
         let driver = driver.clone();

@@ -15,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use quorate_runtime::clock;
 use tokio::time::{Instant, sleep};
 
-use super::{
+use crate::{
     Deletion, KeyBatch, Mirror, MirrorDestination, MirrorError, MirrorErrorScope, RETRY_PAUSE, StateParts,
 };
 
@@ -32,17 +32,17 @@ const FAILED_KEYS_MAX: usize = 10_000;
 
 /// The keys that wait for a transfer.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
-    pub(super) keys: KeyBatch,
+pub(crate) struct Backlog {
+    pub(crate) keys: KeyBatch,
     /// All changes up to this cursor are mirrored, being transferred, or in `keys`.
-    pub(super) cursor: Option<String>,
+    pub(crate) cursor: Option<String>,
     /// The boot clock time, in ns, up to which `cursor` covers all changes.
-    pub(super) caught_up_ns: Option<u64>,
+    pub(crate) caught_up_ns: Option<u64>,
 }
 
 impl<D: MirrorDestination> Mirror<D> {
     /// Transfers the keys of the backlog in repeated passes, and records the mirror's progress after each.
-    pub(super) async fn drain_backlog(&self) -> Result<(), D::Error> {
+    pub(crate) async fn drain_backlog(&self) -> Result<(), D::Error> {
         let mut failed = KeyBatch::new();
         let mut retried_at = Instant::now();
         let mut saved_at = Instant::now();
