@@ -8,6 +8,7 @@
 //! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
 //! - [`outcome::Outcome`] states whether a failed write may have been applied.
 //! - [`time`] has a type for each of the four clocks.
+//! - [`version::PROTOCOL_VERSION`] decides which builds may form a cluster.
 //! - [`redact`] masks the credentials in a URL. Use it before a URL is printed or logged.
 //! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!
@@ -35,6 +36,7 @@ pub mod simulation;
 pub mod slot;
 pub mod task;
 pub mod time;
+pub mod version;
 
 /// The id of a Raft group. Group 0 is the meta group.
 pub type GroupId = u32;

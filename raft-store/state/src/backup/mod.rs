@@ -31,9 +31,11 @@ mod tests;
 pub use import_chunk::ImportChunk;
 pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unchanged, count_keys};
 
-/// The magic number and the format version. Builds before 0.1.0 used another magic number, so their format
-/// versions cannot be mistaken for those of this magic number.
-const MAGIC: &[u8] = b"QBKP\x01";
+/// The first bytes of a backup. Builds before 0.1.0 used another magic number, so their format versions
+/// cannot be mistaken for those of this magic number.
+const MAGIC: &[u8] = b"QBKP";
+/// The version of the backup format, which follows the magic number.
+const FORMAT: u8 = 3;
 /// The size of a frame's kind, number, length and checksum.
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
@@ -53,9 +55,15 @@ pub enum BackupFrame {
 /// The reason why a backup cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The data is not a backup, or has another format version.
-    #[error("not a Quorate backup, or written by an incompatible version")]
+    /// The data is not a backup.
+    #[error("not a Quorate backup")]
     Magic,
+    /// The backup has another format version, which this contains.
+    #[error(
+        "the backup has format {0}, but this version reads only format {FORMAT}; restore it with the version \
+         that wrote it, and move the keys with `quorate export` and `quorate import`"
+    )]
+    Format(u8),
     /// The data is corrupt. Contains the offset of the affected frame.
     #[error("the backup is corrupt after byte {0}")]
     Damaged(u64),
@@ -80,9 +88,10 @@ impl BackupWriter {
             BackupFrame::End(body) => (2, body),
             BackupFrame::Failure(body) => (3, body),
         };
-        let mut out = Vec::with_capacity(MAGIC.len() + HEADER_BYTES + body.len());
+        let mut out = Vec::with_capacity(MAGIC.len() + 1 + HEADER_BYTES + body.len());
         if self.number == 0 {
             out.extend_from_slice(MAGIC);
+            out.push(FORMAT);
         }
         let start = out.len();
         out.push(kind);
@@ -126,18 +135,20 @@ impl BackupReader {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Magic`] if the data is not a backup of this format version. [`BackupError::Damaged`] if
-    /// a frame has an invalid header or checksum, is out of sequence, or follows the last frame.
+    /// [`BackupError::Magic`] if the data is not a backup, and [`BackupError::Format`] if it has another
+    /// format version. [`BackupError::Damaged`] if a frame has an invalid header or checksum, is out of
+    /// sequence, or follows the last frame.
     pub fn next_frame(&mut self) -> Result<Option<BackupFrame>, BackupError> {
         if self.number == 0 && self.offset == 0 {
             let len = self.buffer.len().min(MAGIC.len());
             if self.buffer[..len] != MAGIC[..len] {
                 return Err(BackupError::Magic);
             }
-            if len < MAGIC.len() {
-                return Ok(None);
+            match self.buffer.get(MAGIC.len()) {
+                None => return Ok(None),
+                Some(&FORMAT) => self.skip(MAGIC.len() + 1),
+                Some(&format) => return Err(BackupError::Format(format)),
             }
-            self.skip(len);
         }
 
         let damaged = BackupError::Damaged(self.offset);

@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::{BootstrapPlan, random_id};
 
 const FILE: &str = "node.json";
-/// The data directory's format version. Also increased when the commands in the log change their meaning,
-/// because replicas would replay them differently.
-const FORMAT: u32 = 1;
+/// The version of the data directory as a whole. It is checked before any other file is opened, so raising it
+/// also refuses a log whose commands had another meaning.
+const FORMAT: u32 = 3;
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

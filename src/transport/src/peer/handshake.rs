@@ -13,16 +13,14 @@
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
 
 /// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
 const MAGIC: [u8; 8] = *b"QRPEER\r\n";
-/// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
-/// adjacent versions, which allows rolling upgrades (`docs/design/formats.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 1;
-const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION.saturating_sub(1)..=PROTOCOL_VERSION + 1;
+const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -164,10 +162,10 @@ mod tests {
 
     #[test]
     fn adjacent_protocol_versions_are_accepted() {
-        let before = PROTOCOL_VERSION.saturating_sub(1);
+        let before = PROTOCOL_VERSION - 1;
         let after = PROTOCOL_VERSION + 1;
         for (theirs, expected) in [
-            (before.wrapping_sub(1), Err(HandshakeError::Version { theirs: before.wrapping_sub(1) })),
+            (before - 1, Err(HandshakeError::Version { theirs: before - 1 })),
             (before, Ok(Hello { version: before, ..HELLO })),
             (PROTOCOL_VERSION, Ok(HELLO)),
             (after, Ok(Hello { version: after, ..HELLO })),
@@ -183,11 +181,11 @@ mod tests {
 
     /// Nodes of adjacent releases exchange these bytes, so they must not change.
     #[test]
-    fn handshake_of_version_1_is_stable() {
-        let hello = Hello { version: 1, ..HELLO };
+    fn handshake_of_version_3_is_stable() {
+        let hello = Hello { version: 3, ..HELLO };
         let wire = [
             &b"QRPEER\r\n"[..],
-            &[1, 0],                                            // version
+            &[3, 0],                                            // version
             &[1],                                               // lane
             &[3, 0, 0, 0, 0, 0, 0, 0],                          // node
             &[77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], // cluster

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_primitives::version::PROTOCOL_VERSION;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::connection::FrameReader;
 use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::{Hello, PROTOCOL_VERSION, Welcome};
+use super::super::handshake::{Hello, Welcome};
 use super::super::options::Tuning;
 use super::super::{
     CallError, CallOrigin, Handler, Lane, Net, Responder, Service, Transport, TransportConfig,
