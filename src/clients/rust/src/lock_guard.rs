@@ -14,6 +14,8 @@ use crate::{
 
 /// The pause before a call that found the cache unavailable is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The time in which the attempt of a cancelled wait is expected to have ended at the node.
+const SECOND_RELEASE_DELAY: Duration = Duration::from_millis(250);
 
 /// Why an operation on a lock failed.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +151,16 @@ impl Drop for Acquisition<'_> {
             && let Ok(runtime) = Handle::try_current()
         {
             let (client, name, owner) = (self.client.clone(), self.name.to_owned(), self.owner.to_owned());
-            runtime.spawn(async move { client.release_owner(&name, &owner).await });
+            let may_own_lock = self.may_own_lock;
+
+            runtime.spawn(async move {
+                // The release can overtake an attempt that the node was already executing, which then acquires
+                // the lock. The owner is never used again, so a later release is harmless.
+                if matches!(client.release_owner(&name, &owner).await, Ok(false)) && may_own_lock {
+                    sleep_until(after(SECOND_RELEASE_DELAY)).await;
+                    let _ = client.release_owner(&name, &owner).await;
+                }
+            });
         }
     }
 }
