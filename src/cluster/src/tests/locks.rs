@@ -154,3 +154,19 @@ async fn late_fenced_write_is_rejected() {
 async fn late_fenced_write_in_another_group_is_rejected() {
     fences_only_grow("a", "log").await;
 }
+
+#[tokio::test]
+async fn closing_a_replica_ends_its_lock_queues_at_once() {
+    let single = super::fakes::SingleNode::start().await;
+    let key = lock_key(0, b"job").unwrap();
+    let replica = single.node.storage().replica(single.node.group_of(&key).unwrap()).unwrap();
+    let waits = ["first", "second"].map(|owner| {
+        let request = quorate_group::LockRequest { key: key.clone(), owner: owner.to_owned(), id: (1, 1) };
+        replica.join_lock_queue(&request).unwrap()
+    });
+    assert_eq!(replica.lock_queues().waiters(), waits.len());
+
+    replica.shutdown().await;
+
+    assert_eq!(replica.lock_queues().waiters(), 0);
+}

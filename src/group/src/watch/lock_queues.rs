@@ -112,6 +112,13 @@ impl LockQueues {
         self.changed.notify_one();
     }
 
+    /// Drops all queues, which wakes their requests and ends the task that serves them. That task would
+    /// otherwise keep a closed replica's files open until its next check.
+    pub(crate) fn clear(&self) {
+        *self.table.lock() = QueueTable::default();
+        self.changed.notify_one();
+    }
+
     /// Is called after log entries were applied, which may have changed a lock.
     pub(crate) fn on_applied(&self) {
         if self.is_served.load(Ordering::Acquire) {
