@@ -61,7 +61,7 @@ async fn send_burst(context: &TransportContext, node: NodeId, addr: &str) -> Bur
     let within = |limit| scaled(limit, context.heartbeat) + round_trips;
 
     // The certificates of a TLS handshake fill packets too, so a handshake that hangs fails the test.
-    let (hop, hello) = (FirstHop::direct(addr), Hello::new(Lane::Bulk, context.node, node));
+    let (hop, hello) = (FirstHop::direct(addr), Hello::new(context, Lane::Bulk, node));
     let mut connection =
         match timeout(within(BURST_DIAL_TIMEOUT), dial(context, &hop, FrameKind::Hello, hello)).await {
             Ok(Ok(connection)) => connection,

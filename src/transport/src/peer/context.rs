@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Lane;
+use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
@@ -40,6 +41,7 @@ pub(super) struct TransportContext {
     pub(super) status: StatusExchange,
     /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
+    pub(super) incompatible_peers: IncompatiblePeers,
     /// Coordinates the replacement of connections after a change of certificates.
     pub(super) renewals: Renewals,
     /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
@@ -66,6 +68,7 @@ impl TransportContext {
             event_loop: EventLoop::default(),
             status: StatusExchange::new(node, random::bits64(), heartbeat),
             quarantine: Quarantine::default(),
+            incompatible_peers: IncompatiblePeers::default(),
             renewals: Renewals::default(),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),

@@ -8,17 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_primitives::NodeId;
 use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
 
 use super::connection::{CloseReason, FrameReader};
 use super::context::TransportContext;
 use super::fragment::Reassembly;
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{HandshakeError, Hello, Welcome};
+use super::handshake::{HandshakeError, Hello, Welcome, version_in_refusal};
+use super::incompatibility::Incompatibility;
 use super::network_backend::PeerStream;
+use super::newcomer::Incumbent;
 use super::options::HELLO_BYTES_MAX;
 use super::pending_calls::result_of;
 use super::{CallError, Service};
 use crate::limits::FRAME_BYTES_MAX;
+use crate::tls::is_unknown_ca;
 
 /// A connection that is ready for calls.
 pub(super) struct Dialled {
@@ -28,6 +32,8 @@ pub(super) struct Dialled {
     pub(super) announced: u128,
     /// The cluster id that the peer announced.
     pub(super) peer_cluster: u128,
+    /// The number of the peer's process.
+    pub(super) peer_process: u64,
 }
 
 impl fmt::Debug for Dialled {
@@ -71,10 +77,22 @@ pub(super) enum DialError {
     Ended(#[from] CloseReason),
     #[error("the peer refused the connection: {0}")]
     Refused(String),
+    #[error("{0}")]
+    Incompatible(Incompatibility),
     #[error("wrong peer: {0}")]
     Mismatch(#[from] HandshakeError),
     #[error("{0}")]
     Relay(Box<Self>),
+}
+
+impl DialError {
+    fn incompatibility(&self) -> Option<Incompatibility> {
+        match self {
+            Self::Incompatible(incompatibility) => Some(*incompatibility),
+            Self::Ended(CloseReason::Io(error)) if is_unknown_ca(error) => Some(Incompatibility::Ca),
+            _ => None,
+        }
+    }
 }
 
 impl From<std::io::Error> for DialError {
@@ -83,8 +101,8 @@ impl From<std::io::Error> for DialError {
     }
 }
 
-/// Connects to a peer and introduces this node, in a frame of the given kind. This function fills in the
-/// cluster id of the hello.
+/// Connects to a peer and introduces this node, in a frame of the given kind. This function updates the
+/// cluster id of the hello, which may have been created before this node had one.
 pub(super) async fn dial(
     context: &TransportContext,
     hop: &FirstHop,
@@ -93,9 +111,18 @@ pub(super) async fn dial(
 ) -> Result<Dialled, NoConnection> {
     let addr = &hop.addr;
     let hello = Hello { cluster: context.cluster(), ..hello };
-    match tokio::time::timeout(context.dial_timeout(hello.expected), introduce(context, hop, kind, hello))
-        .await
-    {
+    let result = timeout(context.dial_timeout(hello.expected), introduce(context, hop, kind, hello)).await;
+
+    // A seed has no id under which its incompatibility could be recorded, and a relay would blur whose it is.
+    let incompatibility = result.as_ref().ok().and_then(|result| result.as_ref().err()?.incompatibility());
+    if hello.expected != 0 && hop.relay.is_none() {
+        context.incompatible_peers.record(hello.expected, incompatibility);
+    }
+
+    match result {
+        Ok(Err(DialError::Ended(ended))) if let Some(cause) = incompatibility => {
+            Err(CallError::NotSent(format!("{addr}: {cause} ({ended})")).into())
+        }
         Ok(Ok(dialled)) => {
             context.counters.connects.add(1);
             context.renewals.record_certificate(hop.relay.unwrap_or(hello.expected), &dialled.stream);
@@ -121,7 +148,13 @@ async fn introduce(
     let (mut stream, mut reader) = connect(context, hop, hello).await?;
     let frame = PeerFrame::control(kind, hello.to_bytes());
     let welcome = greet(context, &mut stream, &mut reader, frame, &hello).await?;
-    Ok(Dialled { stream, reader, announced: hello.cluster, peer_cluster: welcome.cluster })
+    Ok(Dialled {
+        stream,
+        reader,
+        announced: hello.cluster,
+        peer_cluster: welcome.cluster,
+        peer_process: welcome.process,
+    })
 }
 
 /// Opens a connection on which `hello` can be sent next. A relay connects it to the expected node.
@@ -161,7 +194,21 @@ async fn greet(
     let welcome = match response.kind {
         FrameKind::Welcome => Welcome::from_bytes(response.body)?,
         FrameKind::Refuse => {
-            return Err(DialError::Refused(String::from_utf8_lossy(&response.body).into_owned()));
+            let reason = String::from_utf8_lossy(&response.body).into_owned();
+            return Err(match version_in_refusal(&reason) {
+                Some(theirs) => DialError::Incompatible(Incompatibility::Version(theirs)),
+                None => DialError::Refused(reason),
+            });
+        }
+        FrameKind::Incumbent => {
+            let address = String::from_utf8_lossy(&response.body).into_owned();
+
+            // A seed's refusal does not count, because the seed may itself be a stray process.
+            if hello.expected != 0 {
+                let incumbent = Incumbent { address: address.clone(), member: hello.expected };
+                context.quarantine.incumbent.send_replace(Some(incumbent));
+            }
+            return Err(DialError::Refused(HandshakeError::Incumbent(address).to_string()));
         }
         FrameKind::DuplicatedNodes => {
             context.quarantine.receive(response).map_err(CloseReason::from)?;
@@ -269,7 +316,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let hop = FirstHop::direct(&silent.local_addr().unwrap().to_string());
         let started = Instant::now();
-        dial(&context, &hop, FrameKind::Hello, Hello::new(Lane::Control, 1, 2)).await.unwrap_err();
+        dial(&context, &hop, FrameKind::Hello, Hello::new(&context, Lane::Control, 2)).await.unwrap_err();
         assert!(started.elapsed() > 4 * round_trip, "{:?}", started.elapsed());
     }
 }

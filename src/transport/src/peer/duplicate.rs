@@ -93,8 +93,26 @@ pub(super) async fn respond(
     Ok(stream.flush().await?)
 }
 
-/// Queries all addresses concurrently, and returns the first duplicate. The caller limits the time.
-pub(super) async fn find(context: &TransportContext, addrs: &BTreeSet<String>) -> Option<Duplicate> {
+/// Queries all addresses of all names concurrently, and returns the first duplicate. The caller limits the
+/// time.
+pub(super) async fn find(shared: &TransportShared, names: &BTreeSet<String>) -> Option<Duplicate> {
+    let mut searches = FuturesUnordered::new();
+    for name in names {
+        searches.push(async {
+            let addrs = shared.context.net.resolve(name, shared.local_addr).await.ok()?;
+            find_at(&shared.context, &addrs).await
+        });
+    }
+
+    while let Some(found) = searches.next().await {
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
+}
+
+async fn find_at(context: &TransportContext, addrs: &[String]) -> Option<Duplicate> {
     let query_over = |hop: FirstHop| async move { (query(context, &hop).await, hop) };
     let mut queries = FuturesUnordered::new();
     for addr in addrs {
@@ -132,7 +150,7 @@ pub(super) async fn occupant(context: &TransportContext, addr: &str) -> Option<O
 
 async fn query(context: &TransportContext, hop: &FirstHop) -> Result<ProcessIdentity, DialError> {
     // A direct query ignores the expected node. A relay connects to it, so it is this node's own id.
-    let hello = Hello { cluster: context.cluster(), ..Hello::new(Lane::Control, context.node, context.node) };
+    let hello = Hello::new(context, Lane::Control, context.node);
     let (mut stream, mut reader) = connect(context, hop, hello).await?;
     stream.write_all(&PeerFrame::control(FrameKind::IdentityQuery, hello.to_bytes()).to_bytes()).await?;
     stream.flush().await?;

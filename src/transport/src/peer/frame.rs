@@ -58,10 +58,13 @@ pub(super) enum FrameKind {
     Echo,
     /// Requests a new connection in place of this one, because a certificate has changed.
     Reopen,
+    /// Replaces `Welcome` if another process with the dialling end's id is connected and running. The body
+    /// gives the address of that process as text.
+    Incumbent,
 }
 
 impl FrameKind {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -83,6 +86,7 @@ impl FrameKind {
         Self::DuplicatedNodes,
         Self::Echo,
         Self::Reopen,
+        Self::Incumbent,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {

@@ -3,12 +3,12 @@
 //! module does no I/O.
 //!
 //! ```text
-//! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64
-//! welcome  node u64 | cluster u128
+//! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64 | process u64
+//! welcome  node u64 | cluster u128 | process u64
 //! ```
 //! Cluster 0 means "not in a cluster yet". `expected` is the node that the dialling end wants to reach, and
-//! 0 means "any node at this address". Magic and version come first and are checked first, so that later
-//! versions may change the rest.
+//! 0 means "any node at this address". `process` is the sender's process number. Magic and version come first
+//! and are checked first, so that later versions may change the rest.
 
 use std::ops::RangeInclusive;
 
@@ -17,6 +17,7 @@ use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
+use super::context::TransportContext;
 
 /// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
 const MAGIC: [u8; 8] = *b"QRPEER\r\n";
@@ -27,6 +28,7 @@ const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_
 pub(super) enum HandshakeError {
     #[error("not a Quorate peer")]
     Magic,
+    /// [`version_in_refusal`] parses this text, also that of other builds, so it must not change.
     #[error("protocol version {theirs} is not supported; this node supports {SUPPORTED_VERSIONS:?}")]
     Version { theirs: u16 },
     #[error("cluster id mismatch: got {theirs:032x}, but this node belongs to {ours:032x}")]
@@ -37,6 +39,9 @@ pub(super) enum HandshakeError {
     Relay { to: NodeId, why: String },
     #[error("node {0} has run in two processes at once, so its cluster refuses it")]
     Duplicated(NodeId),
+    /// Contains the address of the other process.
+    #[error("another process is already connected as this node, at {0}")]
+    Incumbent(String),
     #[error("malformed handshake message")]
     Malformed,
 }
@@ -45,6 +50,13 @@ impl From<TryGetError> for HandshakeError {
     fn from(_: TryGetError) -> Self {
         Self::Malformed
     }
+}
+
+/// Returns the protocol version of a peer that has refused this node for its version. That is the middle of
+/// the range in the text of [`HandshakeError::Version`].
+pub(super) fn version_in_refusal(reason: &str) -> Option<u16> {
+    let (_, newest_supported) = reason.strip_prefix("protocol version ")?.rsplit_once("..=")?;
+    newest_supported.parse::<u16>().ok()?.checked_sub(1)
 }
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
@@ -66,12 +78,15 @@ pub(super) struct Hello {
     pub(super) cluster: u128,
     pub(super) expected: NodeId,
     pub(super) version: u16,
+    /// A random number that distinguishes processes with the same node id.
+    pub(super) process: u64,
 }
 
 impl Hello {
-    /// Returns the hello of `node` to `expected`, without a cluster id.
-    pub(super) fn new(lane: Lane, node: NodeId, expected: NodeId) -> Self {
-        Self { lane, node, cluster: 0, expected, version: PROTOCOL_VERSION }
+    /// Returns this node's hello to `expected`.
+    pub(super) fn new(context: &TransportContext, lane: Lane, expected: NodeId) -> Self {
+        let (node, cluster, process) = (context.node, context.cluster(), context.status.process);
+        Self { lane, node, cluster, expected, version: PROTOCOL_VERSION, process }
     }
 
     pub(super) fn to_bytes(self) -> Bytes {
@@ -82,6 +97,7 @@ impl Hello {
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.expected);
+        out.put_u64_le(self.process);
         out.freeze()
     }
 
@@ -103,7 +119,8 @@ impl Hello {
         };
         let node = body.try_get_u64_le()?;
         let cluster = body.try_get_u128_le()?;
-        Ok(Self { lane, node, cluster, expected: body.try_get_u64_le()?, version })
+        let expected = body.try_get_u64_le()?;
+        Ok(Self { lane, node, cluster, expected, version, process: body.try_get_u64_le()? })
     }
 
     /// Checks on the accepting node whether it may communicate with the sender of this hello.
@@ -120,6 +137,7 @@ impl Hello {
 pub(super) struct Welcome {
     pub(super) node: NodeId,
     pub(super) cluster: u128,
+    pub(super) process: u64,
 }
 
 impl Welcome {
@@ -127,11 +145,16 @@ impl Welcome {
         let mut out = BytesMut::new();
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
+        out.put_u64_le(self.process);
         out.freeze()
     }
 
     pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
-        Ok(Self { node: body.try_get_u64_le()?, cluster: body.try_get_u128_le()? })
+        Ok(Self {
+            node: body.try_get_u64_le()?,
+            cluster: body.try_get_u128_le()?,
+            process: body.try_get_u64_le()?,
+        })
     }
 
     /// Checks on the dialling node whether it reached the node it expected.
@@ -148,12 +171,12 @@ mod tests {
     use super::*;
 
     const HELLO: Hello =
-        Hello { lane: Lane::Bulk, node: 3, cluster: 77, expected: 1, version: PROTOCOL_VERSION };
+        Hello { lane: Lane::Bulk, node: 3, cluster: 77, expected: 1, version: PROTOCOL_VERSION, process: 5 };
 
     #[test]
     fn hello_and_welcome_round_trip_and_reject_truncation() {
         assert_eq!(Hello::from_bytes(HELLO.to_bytes()), Ok(HELLO));
-        let welcome = Welcome { node: 1, cluster: u128::MAX };
+        let welcome = Welcome { node: 1, cluster: u128::MAX, process: 6 };
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
         for cut in 0..HELLO.to_bytes().len() {
             assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
@@ -190,15 +213,26 @@ mod tests {
             &[3, 0, 0, 0, 0, 0, 0, 0],                          // node
             &[77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], // cluster
             &[1, 0, 0, 0, 0, 0, 0, 0],                          // expected node
+            &[5, 0, 0, 0, 0, 0, 0, 0],                          // process
         ]
         .concat();
         assert_eq!(hello.to_bytes(), wire);
         assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
 
-        let welcome = Welcome { node: 1, cluster: 77 };
-        let wire: Vec<u8> = vec![1, 0, 0, 0, 0, 0, 0, 0, 77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let welcome = Welcome { node: 1, cluster: 77, process: 6 };
+        let wire = [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes()].concat();
         assert_eq!(welcome.to_bytes(), wire);
         assert_eq!(Welcome::from_bytes(wire.into()), Ok(welcome));
+    }
+
+    #[test]
+    fn refusal_reveals_the_version_of_its_sender() {
+        let ours = HandshakeError::Version { theirs: 99 }.to_string();
+        assert_eq!(version_in_refusal(&ours), Some(PROTOCOL_VERSION));
+
+        let of_version_1 = "protocol version 3 is not supported; this node supports 0..=2";
+        assert_eq!(version_in_refusal(of_version_1), Some(1));
+        assert_eq!(version_in_refusal(&HandshakeError::Magic.to_string()), None);
     }
 
     #[test]
@@ -231,13 +265,13 @@ mod tests {
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
         assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());
-        assert!(Welcome { node: 1, cluster: 78 }.accept(&HELLO, 77).is_err());
+        assert!(Welcome { node: 1, cluster: 78, process: 6 }.accept(&HELLO, 77).is_err());
     }
 
     #[test]
     fn the_node_must_be_the_one_expected_if_any() {
         assert_eq!(HELLO.accept(2, 77), Err(HandshakeError::Node { is: 2, expected: 1 }));
         assert!(Hello { expected: 0, ..HELLO }.accept(2, 77).is_ok());
-        assert!(Welcome { node: 2, cluster: 77 }.accept(&HELLO, 77).is_err());
+        assert!(Welcome { node: 2, cluster: 77, process: 6 }.accept(&HELLO, 77).is_err());
     }
 }

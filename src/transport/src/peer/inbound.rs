@@ -31,7 +31,7 @@ use super::options::{
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, quarantine, relay, renewal};
+use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, newcomer, quarantine, relay, renewal};
 use crate::admission::{ConnectionAdmission, Ticket};
 use crate::tls::AcceptError;
 
@@ -75,7 +75,7 @@ async fn connect_in_reverse(
         let source = sources.borrow_and_update().clone();
         let connection = async {
             if let Source::Dial(hop) = &source {
-                serve_over(&shared, &handler, hop, Hello::new(lane, shared.context.node, node)).await;
+                serve_over(&shared, &handler, hop, Hello::new(&shared.context, lane, node)).await;
             }
             sleep(shared.context.probe_backoff()).await;
         };
@@ -94,7 +94,8 @@ async fn serve_over(shared: &Arc<TransportShared>, handler: &Arc<dyn Handler>, h
     let mut newest = None;
     loop {
         if let Ok(dialled) = dial(&shared.context, hop, FrameKind::ReverseHello, hello).await {
-            let caller = Hello { node: hello.expected, cluster: dialled.peer_cluster, ..hello };
+            let (cluster, process) = (dialled.peer_cluster, dialled.peer_process);
+            let caller = Hello { node: hello.expected, expected: hello.node, cluster, process, ..hello };
             let mut inbound = InboundConnection::new(Arc::clone(shared), caller, Arc::clone(handler));
             inbound.reversed = Some(Reversed { relay: hop.relay, reopen: Arc::clone(&reopen) });
             newest = Some(connections.spawn(run(dialled.stream, dialled.reader, inbound)).id());
@@ -187,7 +188,8 @@ async fn serve(
         ConnectionPurpose::Calls => {}
         ConnectionPurpose::Reverse { announced } => {
             if let Ok(link) = shared.peers.link(hello.node, hello.lane) {
-                link.offer(Dialled { stream, reader, announced, peer_cluster: hello.cluster });
+                let (peer_cluster, peer_process) = (hello.cluster, hello.process);
+                link.offer(Dialled { stream, reader, announced, peer_cluster, peer_process });
             }
             return;
         }
@@ -297,7 +299,8 @@ async fn respond_to_hello(
     stream: &mut PeerStream,
     frame: PeerFrame,
 ) -> Result<(Hello, ConnectionPurpose), CloseReason> {
-    let welcome = Welcome { node: shared.context.node, cluster: shared.context.cluster() };
+    let context = &shared.context;
+    let welcome = Welcome { node: context.node, cluster: context.cluster(), process: context.status.process };
     let checked = check_hello(shared, frame, welcome).await;
     let response = match &checked {
         Ok(_) => PeerFrame::control(FrameKind::Welcome, welcome.to_bytes()),
@@ -305,6 +308,9 @@ async fn respond_to_hello(
             if let Some(refusal) = shared.context.quarantine.refusal_of(*node) =>
         {
             refusal
+        }
+        Err(HandshakeError::Incumbent(address)) => {
+            PeerFrame::control(FrameKind::Incumbent, address.clone().into())
         }
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
@@ -323,6 +329,11 @@ async fn check_hello(
     let is_member = shared.context.is_same_cluster(hello.cluster);
     if is_member && shared.context.quarantine.contains(hello.node) {
         return Err(HandshakeError::Duplicated(hello.node));
+    }
+
+    // A relay leaves the decision on a newcomer to the node at the other end.
+    if is_member && frame.kind != FrameKind::RelayHello {
+        newcomer::check(shared, &hello).await?;
     }
 
     let purpose = match frame.kind {
@@ -375,8 +386,11 @@ impl InboundConnection {
     fn new(shared: Arc<TransportShared>, hello: Hello, handler: Arc<dyn Handler>) -> Self {
         let connection = shared.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
         let outbox = Arc::new(Outbox::new());
-        let Hello { node, lane, cluster, .. } = hello;
-        let accepted = AcceptedPeer { node, lane, outbox: Arc::clone(&outbox), cluster, response: None };
+        shared.newcomers.record_admission(&hello);
+
+        let Hello { node, lane, cluster, process, .. } = hello;
+        let accepted =
+            AcceptedPeer { node, process, lane, outbox: Arc::clone(&outbox), cluster, response: None };
         shared.inbound.lock().insert(connection, accepted);
         quarantine::check_new_connection(&shared, node);
 
@@ -422,6 +436,7 @@ impl InboundConnection {
 impl Drop for InboundConnection {
     fn drop(&mut self) {
         self.shared.inbound.lock().remove(&self.connection);
+        self.shared.newcomers.connections_changed.send_replace(());
         self.outbox.close();
     }
 }

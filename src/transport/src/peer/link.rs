@@ -374,7 +374,7 @@ impl Link {
             let reason = || format!("node {} accepts no connections, and has not opened one", self.node);
             return offer.map_err(|_| CallError::NotSent(reason()).into());
         };
-        dial(&self.context, hop, FrameKind::Hello, Hello::new(self.lane, self.context.node, self.node)).await
+        dial(&self.context, hop, FrameKind::Hello, Hello::new(&self.context, self.lane, self.node)).await
     }
 
     async fn next_offer(&self) -> Dialled {

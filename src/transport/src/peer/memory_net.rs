@@ -1,6 +1,6 @@
 //! An in-memory network for tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,27 +19,40 @@ const PIPE_BYTES: usize = 64 << 10;
 /// instant.
 const BACKLOG_MAX: usize = 1024;
 
-/// The listeners of a simulated network by address. Clones are the same network.
+/// A simulated network. Clones are the same network.
 #[derive(Debug, Clone, Default)]
-pub struct MemoryNet(Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>);
+pub struct MemoryNet {
+    listeners: Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>,
+    names: Arc<Mutex<BTreeMap<String, BTreeSet<SocketAddr>>>>,
+}
 
 impl MemoryNet {
     /// Returns this network in the form in which a node takes it.
     pub fn net(&self) -> Net {
         Net::Simulated(Arc::new(self.clone()))
     }
+
+    /// Adds an address to a name such as `nodes:4200`.
+    pub fn add_to_name(&self, name: &str, addr: SocketAddr) {
+        self.names.lock().entry(name.to_owned()).or_default().insert(addr);
+    }
 }
 
 impl SimulatedNet for MemoryNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
+        let addr = self.resolve(addr).first().map_or_else(|| addr.to_owned(), SocketAddr::to_string);
         let (near, far) = duplex(PIPE_BYTES);
-        let sent = self.0.lock().get(addr).is_some_and(|listener| listener.try_send(far).is_ok());
+        let sent = self.listeners.lock().get(&addr).is_some_and(|listener| listener.try_send(far).is_ok());
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         ready(if sent { Ok(Box::new(near) as _) } else { Err(refused()) }).boxed()
     }
 
+    fn resolve(&self, name: &str) -> BTreeSet<SocketAddr> {
+        self.names.lock().get(name).cloned().unwrap_or_default()
+    }
+
     fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn SimulatedListener>> {
-        let mut all = self.0.lock();
+        let mut all = self.listeners.lock();
         if all.get(&addr.to_string()).is_some_and(|listener| !listener.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }

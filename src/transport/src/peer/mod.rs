@@ -22,7 +22,8 @@
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
-//! - A node that is found to run in two processes at once is refused permanently.
+//! - A second process of a node is refused while the first responds. If both have been admitted, the node is
+//!   refused permanently.
 //! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
 //!   that use the old one, without losing or reordering a call.
 
@@ -38,11 +39,13 @@ mod fragment;
 mod frame;
 mod handshake;
 mod inbound;
+mod incompatibility;
 mod link;
 mod liveness;
 #[cfg(feature = "simulation")]
 pub mod memory_net;
 mod network_backend;
+mod newcomer;
 mod options;
 mod peers;
 mod pending_calls;
@@ -75,8 +78,10 @@ pub use self::duplicate::{Duplicate, Occupant};
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::Hello;
+pub use self::incompatibility::Incompatibility;
 use self::link::CallOrder;
 pub use self::network_backend::Net;
+pub use self::newcomer::Incumbent;
 use self::options::Tuning;
 pub use self::quarantine::DuplicatedNodes;
 pub use self::responder::Responder;
@@ -189,7 +194,19 @@ impl Transport {
     /// that responds at one of them. Returns `None` as soon as all queries have ended without finding one,
     /// or after `timeout`.
     pub async fn find_duplicate(&self, addrs: &BTreeSet<String>, timeout: Duration) -> Option<Duplicate> {
-        tokio::time::timeout(timeout, duplicate::find(&self.shared.context, addrs)).await.ok()?
+        tokio::time::timeout(timeout, duplicate::find(&self.shared, addrs)).await.ok()?
+    }
+
+    /// Returns an address for each node that the seed `name` stands for: all addresses of that name in one
+    /// family. [`Self::call_addr`] and [`Self::occupant`] accept them, and verify certificates against the name.
+    ///
+    /// # Errors
+    ///
+    /// If the name cannot be resolved within `timeout`, or has more addresses than a cluster can have nodes.
+    pub async fn resolve(&self, name: &str, timeout: Duration) -> std::io::Result<Vec<String>> {
+        let resolved = self.shared.context.net.resolve(name, self.local_addr());
+        let late = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the name was not resolved in time");
+        tokio::time::timeout(timeout, resolved).await.map_err(late)?
     }
 
     /// Returns which process listens at `addr`, or `None` if no node responds there within `timeout`.
@@ -211,6 +228,25 @@ impl Transport {
     /// among them, it has no connections any more.
     pub fn watch_duplicated(&self) -> watch::Receiver<DuplicatedNodes> {
         self.shared.context.quarantine.nodes.subscribe()
+    }
+
+    /// Waits until a member has refused this process, because another one with its id is connected there.
+    /// This process then has no connections any more. Cancel safe.
+    pub async fn refused_as_newcomer(&self) -> Incumbent {
+        let mut changes = self.shared.context.quarantine.incumbent.subscribe();
+        loop {
+            if let Some(incumbent) = changes.borrow_and_update().clone() {
+                return incumbent;
+            }
+            // The wait cannot fail, because `self` owns the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Returns why a peer that runs cannot communicate with this node, if the latest attempt to connect to it
+    /// has revealed that.
+    pub fn incompatibility(&self, node: NodeId) -> Option<Incompatibility> {
+        self.shared.context.incompatible_peers.get(node)
     }
 
     /// Starts to serve peers. Only the first call has an effect, and none after [`Self::shutdown`].
@@ -404,7 +440,7 @@ impl Transport {
     ) -> Result<Bytes, CallError> {
         check_size(&body)?;
         let context = &self.shared.context;
-        let hello = Hello::new(Lane::Control, context.node, 0);
+        let hello = Hello::new(context, Lane::Control, 0);
         dial::call_once(context, addr, hello, service, body, timeout).await
     }
 

@@ -1,6 +1,7 @@
 //! The networks on which the transport can run: TCP, TLS over TCP, or a simulated network (feature
 //! `simulation`).
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -10,12 +11,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_config::limits::NODES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 #[cfg(feature = "simulation")]
 use super::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 use crate::tls::{AcceptError, ByteStream, Identity, Port, Session, TlsStream};
+
+/// Separates a name from the one of its addresses that is meant.
+const AT: &str = " at ";
 
 /// The network on which the peer transport runs: TCP, TLS or simulated.
 #[derive(Debug, Clone, Default)]
@@ -39,11 +44,37 @@ impl Net {
         }
     }
 
+    /// Returns a connectable address for each node that `name` stands for.
+    ///
+    /// These are its addresses of one family, because a node may have one in each. The family of `own` is
+    /// preferred. If there are several, each is returned as `NAME:PORT at ADDRESS:PORT`, so that
+    /// [`Self::connect`] still verifies the certificate against the name.
+    pub(super) async fn resolve(&self, name: &str, own: SocketAddr) -> io::Result<Vec<String>> {
+        let mut found: BTreeSet<SocketAddr> = match self {
+            Self::Tcp | Self::Tls(_) => lookup_host(name).await?.collect(),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(net) => net.resolve(name),
+        };
+        if found.iter().any(|addr| addr.is_ipv4() == own.is_ipv4()) {
+            found.retain(|addr| addr.is_ipv4() == own.is_ipv4());
+        }
+
+        match found.len() {
+            0 | 1 => Ok(vec![name.to_owned()]),
+            2..=NODES_MAX => Ok(found.iter().map(|addr| format!("{name}{AT}{addr}")).collect()),
+            count => Err(io::Error::other(format!(
+                "the name has {count} addresses, but a cluster has at most {NODES_MAX} nodes"
+            ))),
+        }
+    }
+
+    /// Connects to `HOST:PORT`, or to an address that [`Self::resolve`] has returned.
     pub(super) async fn connect(&self, addr: &str) -> io::Result<PeerStream> {
+        let (name, addr) = addr.split_once(AT).unwrap_or((addr, addr));
         match self {
             Self::Tcp => Ok(PeerStream::Tcp(TcpStream::connect(addr).await?)),
             Self::Tls(identity) => {
-                let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+                let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
                 let tcp = TcpStream::connect(addr).await?;
                 tcp.set_nodelay(true)?;
                 let (stream, session) = Session::open(identity, identity.dial(tcp, host)).await?;

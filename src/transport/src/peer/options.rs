@@ -19,6 +19,11 @@ pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
 /// The timeout of each step of the handshake at the accepting end.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a newcomer waits for the process that is connected with its id to respond to a challenge. The
+/// handshake must still fit into [`DIAL_TIMEOUT`] and [`HELLO_TIMEOUT`].
+pub(super) const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of admitted processes that a node remembers. One that it has forgotten is a newcomer again.
+pub(super) const ADMITTED_PROCESSES_MAX: usize = 16 * quorate_config::limits::NODES_MAX;
 /// The interval at which each end of a connection checks for silence, and sends a keepalive.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of keepalive intervals without any data after which a connection is closed, since the other

@@ -1,6 +1,9 @@
 //! Detects a node that runs in two processes at once, for example from a copied data directory, and
 //! excludes both processes from the cluster (`docs/design/membership.md`).
 //!
+//! This concerns processes that have both been admitted, because one was silent when the other arrived as a
+//! [newcomer](super::newcomer).
+//!
 //! Each of the processes may have voted or acknowledged entries without the other's knowledge, so Raft can
 //! trust neither. A message from another process proves nothing, because it may be a late one from before a
 //! restart. So whenever a peer opens a connection, this node sends a *challenge* on all connections of that
@@ -23,6 +26,7 @@ use tokio::sync::watch;
 
 use super::context::TransportContext;
 use super::frame::{FrameError, FrameKind, PeerFrame};
+use super::newcomer::Incumbent;
 use super::shared_state::{AcceptedPeer, TransportShared};
 
 /// The nodes that have run in two processes at once, each with the peer addresses of those processes.
@@ -34,16 +38,18 @@ pub(super) struct Quarantine {
     /// The address by which this process is named if it turns out to be a duplicate.
     pub(super) own_address: OnceLock<String>,
     pub(super) nodes: watch::Sender<DuplicatedNodes>,
+    /// Set once a member has refused this process as a newcomer.
+    pub(super) incumbent: watch::Sender<Option<Incumbent>>,
 }
 
 /// A process's proof that it was running after a challenge had been sent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ChallengeResponse {
-    /// The number of the newest connection that the challenger had accepted when it sent the challenge.
-    challenge: u64,
+    /// The highest connection number that the challenger had assigned when it sent the challenge.
+    pub(super) challenge: u64,
     /// A random number that distinguishes processes with the same node id.
     process: u64,
-    address: String,
+    pub(super) address: String,
 }
 
 impl Quarantine {
@@ -76,18 +82,22 @@ impl Quarantine {
     }
 }
 
-/// Returns whether this node must not communicate with `peer`, because one of the two is duplicated.
+/// Returns whether this node must not communicate with `peer`, because one of the two is duplicated, or
+/// because this process has been refused as a newcomer.
 pub(super) fn excludes(context: &TransportContext, peer: NodeId) -> bool {
-    context.quarantine.contains(peer) || context.quarantine.contains(context.node)
+    let quarantine = &context.quarantine;
+    quarantine.contains(peer) || quarantine.contains(context.node) || quarantine.incumbent.borrow().is_some()
+}
+
+/// Returns the challenge with this number.
+pub(super) fn challenge(number: u64) -> PeerFrame {
+    PeerFrame { call: number, ..PeerFrame::control(FrameKind::Challenge, Bytes::new()) }
 }
 
 /// Challenges all connections of a peer that has just opened one, and tells it of the duplicated nodes.
 pub(super) fn check_new_connection(shared: &TransportShared, node: NodeId) {
     let inbound = shared.inbound.lock();
-    let challenge = PeerFrame {
-        call: shared.last_connection.load(Ordering::Relaxed),
-        ..PeerFrame::control(FrameKind::Challenge, Bytes::new())
-    };
+    let challenge = challenge(shared.last_connection.load(Ordering::Relaxed));
 
     for peer in inbound.values().filter(|peer| peer.node == node && is_member(&shared.context, peer)) {
         peer.outbox.send_first(challenge.clone());
@@ -120,6 +130,7 @@ pub(super) fn record_response(
     // A challenge overtakes the frames that are still queued, so responses can arrive out of order.
     if peer.response.as_ref().is_none_or(|known| known.challenge < response.challenge) {
         peer.response = Some(response.clone());
+        shared.newcomers.connections_changed.send_replace(());
     }
 
     for (&other_connection, other) in inbound.iter().filter(|(_, other)| other.node == node) {
@@ -137,17 +148,23 @@ pub(super) fn record_response(
     Ok(())
 }
 
-/// Closes the connections of each node that turns out to be duplicated, and informs the other peers. Never
-/// returns.
+/// Closes the connections that become [excluded](excludes), and informs the other peers. Never returns.
 pub(super) async fn enforce(shared: Arc<TransportShared>) {
     let context = &shared.context;
-    let mut changes = context.quarantine.nodes.subscribe();
-    changes.mark_changed();
+    let mut duplicated = context.quarantine.nodes.subscribe();
+    let mut incumbent = context.quarantine.incumbent.subscribe();
 
-    while changes.changed().await.is_ok() {
+    loop {
         shared.peers.disconnect(|node| excludes(context, node));
         for peer in shared.inbound.lock().values().filter(|peer| is_member(context, peer)) {
             inform_or_close(context, peer);
+        }
+
+        // The waits cannot fail, because `context` owns the senders.
+        tokio::select! {
+            biased;
+            _ = duplicated.changed() => {}
+            _ = incumbent.changed() => {}
         }
     }
 }
@@ -158,7 +175,7 @@ fn is_member(context: &TransportContext, peer: &AcceptedPeer) -> bool {
     context.is_same_cluster(peer.cluster)
 }
 
-/// Closes a peer's connection if that peer or this node is duplicated. Otherwise sends it the list of
+/// Closes a peer's connection if it is [excluded](excludes). Otherwise sends it the list of
 /// duplicated nodes. A duplicated peer learns the reason when it connects again, from
 /// [`Quarantine::refusal_of`].
 fn inform_or_close(context: &TransportContext, peer: &AcceptedPeer) {

@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::context::TransportContext;
 use super::network_backend::PeerListener;
+use super::newcomer::Newcomers;
 use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
 use super::peers::Peers;
 use super::quarantine::ChallengeResponse;
@@ -27,9 +28,9 @@ pub(super) struct TransportShared {
     pub(super) peers: Peers,
     /// The accepted connections by number.
     pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
-    /// The number of the newest accepted connection. Numbers start at 1, and calls to this node itself use
-    /// 0.
+    /// The highest connection number so far. Numbers start at 1, and calls to this node itself use 0.
     pub(super) last_connection: AtomicU64,
+    pub(super) newcomers: Newcomers,
     /// Limits the connections that this node relays between two of its peers.
     pub(super) relay_permits: Arc<Semaphore>,
     /// The listener, until the accept loop takes it or it is closed.
@@ -42,6 +43,8 @@ pub(super) struct TransportShared {
 /// The other end of an accepted connection.
 pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
+    /// The number of the peer's process.
+    pub(super) process: u64,
     /// The class of traffic that the connection carries.
     pub(super) lane: Lane,
     /// The frames that wait to be written to the peer.
@@ -66,6 +69,7 @@ impl TransportShared {
             peers: Peers::default(),
             inbound: Mutex::default(),
             last_connection: AtomicU64::new(0),
+            newcomers: Newcomers::default(),
             relay_permits: Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX)),
             listener: Mutex::new(Some(listener)),
             handler: Mutex::new(None),

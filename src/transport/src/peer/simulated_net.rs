@@ -1,9 +1,9 @@
 //! The interface to the network that a simulator provides in place of TCP.
 //!
 //! Like TCP, its streams deliver bytes in order or not at all, and one end may vanish without notice to the
-//! other. The simulator decides what is lost, delayed or cut. Addresses are used as they are, without name
-//! resolution.
+//! other. The simulator decides what is lost, delayed or cut.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
@@ -16,6 +16,11 @@ pub trait SimulatedNet: Debug + Send + Sync {
     /// Connects to the listener at `addr`, such as `10.0.0.1:4200`. Waits until the connection is accepted or
     /// refused.
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
+    /// Returns the addresses of a name such as `nodes:4200`. A name without any is passed to
+    /// [`Self::connect`] as it is.
+    fn resolve(&self, _name: &str) -> BTreeSet<SocketAddr> {
+        BTreeSet::new()
+    }
     /// Listens at `addr`, until the listener is dropped.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use rustls::{AlertDescription, CertificateError};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
@@ -79,6 +80,20 @@ impl Identity {
     }
 }
 
+/// Returns whether a connection has failed because one of its ends does not know the CA of the other's
+/// certificate. A CA that has the name of a known one, but another key, causes a bad signature.
+pub(crate) fn is_unknown_ca(error: &io::Error) -> bool {
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(
+            InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)
+                | AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError)
+        )
+    )
+}
+
 /// Adds the probable cause to an error of the handshake with a peer, if that peer has not responded in TLS.
 fn explain_dial_error(error: io::Error) -> io::Error {
     const REMEDY: &str = "check that this is a peer port, and that all nodes have the same TLS settings";
@@ -95,6 +110,10 @@ fn explain_dial_error(error: io::Error) -> io::Error {
         return io::Error::new(error.kind(), format!("the peer's response is not TLS; {REMEDY}"));
     }
 
+    // The caller recognises an unknown CA by the type of the cause, and explains it.
+    if is_unknown_ca(&error) {
+        return error;
+    }
     io::Error::new(error.kind(), format!("TLS: {error}"))
 }
 

@@ -30,7 +30,7 @@ use tokio::net::TcpStream;
 
 pub use self::context::Security;
 pub use self::dialer::Dialer;
-pub(crate) use self::handshake::AcceptError;
+pub(crate) use self::handshake::{AcceptError, is_unknown_ca};
 pub use self::identity::Identity;
 pub use self::listener::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::metrics::Port;

@@ -1,12 +1,14 @@
 //! The search for another process with a node's id, and the behaviour of a node that is still starting.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::Hello;
-use super::super::{CallError, Duplicate, Net, Transport, TransportConfig};
+use super::super::{CallError, Duplicate, Incumbent, Lane, Net, Transport, TransportConfig};
 use super::harness::*;
 
 const CLUSTER: u128 = HELLO.cluster;
@@ -101,7 +103,42 @@ fn is_duplicated(node: u64, seen_by: &Transport) -> bool {
 }
 
 #[tokio::test]
-async fn two_running_processes_are_refused_by_a_node_that_has_seen_only_one() {
+async fn newcomer_is_refused_before_any_call_while_the_incumbent_responds() {
+    let (handler, mut calls) = collect();
+    let witness = starting(2, CLUSTER).await;
+    witness.serve(handler);
+    let [incumbent, newcomer] = [member(1).await, member(1).await];
+    let mut first_call_of = async |process: &Transport| {
+        let respond = async { calls.recv().await.map(|(_, body, responder)| responder.send(body)) };
+        tokio::join!(call(process, 2, "hello"), respond).0.unwrap()
+    };
+    introduce(&incumbent, 2, &witness);
+    first_call_of(&incumbent).await;
+
+    introduce(&newcomer, 2, &witness);
+    let refusal = call(&newcomer, 2, "from the newcomer").await;
+
+    assert!(matches!(refusal, Err(CallError::Refused(_))), "{refusal:?}");
+    let expected = Incumbent { address: incumbent.local_addr().to_string(), member: 2 };
+    assert_eq!(newcomer.refused_as_newcomer().now_or_never(), Some(expected));
+    assert_eq!(first_call_of(&incumbent).await, "hello");
+    assert!(calls.is_empty() && !is_duplicated(1, &witness));
+}
+
+#[tokio::test]
+async fn refusal_by_a_seed_does_not_stop_the_newcomer() {
+    let [incumbent, newcomer, seed] = [member(1).await, member(1).await, member(2).await];
+    introduce(&incumbent, 2, &seed);
+    call(&incumbent, 2, "hello").await.unwrap();
+
+    let refusal = newcomer.call_addr(&seed.local_addr().to_string(), 0, "hello".into(), LONG).await;
+
+    assert!(matches!(refusal, Err(CallError::Refused(_))), "{refusal:?}");
+    assert_eq!(newcomer.refused_as_newcomer().now_or_never(), None);
+}
+
+#[tokio::test]
+async fn two_admitted_processes_are_refused_by_a_node_that_has_seen_only_one() {
     let [original, copy, witness, other] =
         [member(1).await, member(1).await, member(2).await, member(3).await];
     introduce(&other, 2, &witness);
@@ -111,9 +148,15 @@ async fn two_running_processes_are_refused_by_a_node_that_has_seen_only_one() {
         call(from, to, "hello").await.unwrap();
     }
 
+    // The copy is admitted while the original has no connection, as after a long pause.
+    original.remove_peer(2);
+    until(|| witness.shared.outboxes(1, Lane::Control).is_empty()).await;
     introduce(&copy, 2, &witness);
+    call(&copy, 2, "hello").await.unwrap();
+
+    introduce(&original, 2, &witness);
     // The call opens the connection, and may or may not end before the witness closes that.
-    let _ = call(&copy, 2, "hello").await;
+    let _ = call(&original, 2, "hello").await;
     until(|| [&original, &copy, &witness, &other].into_iter().all(|node| is_duplicated(1, node))).await;
     let mut addresses = [&original, &copy].map(|process| process.local_addr().to_string());
     addresses.sort();
@@ -154,7 +197,7 @@ async fn late_response_of_a_previous_process_proves_no_duplicate() {
     while previous.read().await.unwrap().kind != FrameKind::Response {}
     assert!(!is_duplicated(1, &witness));
 
-    // Only a running process can respond to the second one.
-    previous.write(response(2)).await;
+    // Only a running process can respond to the challenge that followed the new connection.
+    previous.write(response(witness.shared.last_connection.load(Ordering::Relaxed))).await;
     until(|| is_duplicated(1, &witness)).await;
 }

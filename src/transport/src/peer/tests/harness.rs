@@ -23,7 +23,7 @@ pub(super) const LONG: Duration = Duration::from_secs(8);
 
 /// The hello of an unknown node 9 to node 2.
 pub(super) const HELLO: Hello =
-    Hello { lane: Lane::Control, node: 9, cluster: 7, expected: 2, version: PROTOCOL_VERSION };
+    Hello { lane: Lane::Control, node: 9, cluster: 7, expected: 2, version: PROTOCOL_VERSION, process: 77 };
 
 pub(super) fn any_port() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
@@ -130,7 +130,11 @@ impl Raw {
         let (stream, _) = listener.accept().await.unwrap();
         let mut raw = Self { stream, reader: FrameReader::default() };
         assert_eq!(raw.read().await.unwrap().kind, FrameKind::Hello);
-        raw.write(PeerFrame::control(FrameKind::Welcome, Welcome { node, cluster }.to_bytes())).await;
+        raw.write(PeerFrame::control(
+            FrameKind::Welcome,
+            Welcome { node, cluster, process: HELLO.process }.to_bytes(),
+        ))
+        .await;
         raw
     }
 

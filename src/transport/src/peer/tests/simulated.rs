@@ -4,10 +4,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
+use super::super::connection::FrameReader;
+use super::super::frame::{FrameKind, PeerFrame};
+use super::super::handshake::Hello;
 use super::super::memory_net::MemoryNet;
+use super::super::network_backend::PeerStream;
+use super::super::options::{CHALLENGE_TIMEOUT, HELLO_BYTES_MAX};
 use super::super::{CallError, Lane, Transport, TransportConfig};
-use super::harness::{call, echo};
+use super::harness::{HELLO, call, echo};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,4 +55,57 @@ async fn calls_travel_over_any_network() {
         tokio::task::yield_now().await;
     }
     again.shutdown().await;
+}
+
+/// Connects to `member` as a process of node 9, which never responds to a challenge. Returns the connection
+/// and how long its welcome has taken.
+async fn admit(network: &MemoryNet, member: &Transport, process: u64) -> (PeerStream, Duration) {
+    let started = Instant::now();
+    let mut stream = network.net().connect(&member.local_addr().to_string()).await.unwrap();
+    let hello = PeerFrame::control(FrameKind::Hello, Hello { process, ..HELLO }.to_bytes());
+    stream.write_all(&hello.to_bytes()).await.unwrap();
+
+    let response = FrameReader::default().read(&mut stream, HELLO_BYTES_MAX).await.unwrap();
+    assert_eq!(response.kind, FrameKind::Welcome);
+    (stream, started.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_waits_only_while_its_predecessor_is_connected_and_for_at_most_a_second() {
+    let network = MemoryNet::default();
+    let member = bind(2, &network).await.unwrap();
+    member.set_cluster(HELLO.cluster);
+    let (first, waited) = admit(&network, &member, 1).await;
+    assert_eq!(waited, Duration::ZERO);
+
+    let (second, waited) = admit(&network, &member, 2).await;
+    assert_eq!((waited, CHALLENGE_TIMEOUT), (Duration::from_secs(1), Duration::from_secs(1)));
+    assert_eq!(admit(&network, &member, 2).await.1, Duration::ZERO, "its other lanes do not wait again");
+
+    let closed_after = Duration::from_millis(300);
+    let close = async {
+        tokio::time::sleep(closed_after).await;
+        drop((first, second));
+    };
+    assert_eq!(tokio::join!(admit(&network, &member, 3), close).0.1, closed_after);
+}
+
+#[tokio::test]
+async fn name_stands_for_its_addresses_of_one_family() {
+    let network = MemoryNet::default();
+    let node = bind(1, &network).await.unwrap();
+    let resolve = async |added: &[&str]| {
+        for addr in added {
+            network.add_to_name("nodes:4200", addr.parse().unwrap());
+        }
+        node.resolve("nodes:4200", TIMEOUT).await.unwrap()
+    };
+
+    let of_other_family = resolve(&["[fd00::1]:4200", "[fd00::2]:4200"]).await;
+    assert_eq!(of_other_family, ["nodes:4200 at [fd00::1]:4200", "nodes:4200 at [fd00::2]:4200"]);
+    assert_eq!(resolve(&["10.0.0.1:4200"]).await, ["nodes:4200"]);
+    assert_eq!(
+        resolve(&["10.0.0.2:4200"]).await,
+        ["nodes:4200 at 10.0.0.1:4200", "nodes:4200 at 10.0.0.2:4200"]
+    );
 }

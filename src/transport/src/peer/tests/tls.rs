@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
-use super::super::{CallError, Lane, Net, Transport};
+use super::super::{CallError, Incompatibility, Lane, Net, Transport};
 use super::harness::*;
 use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use crate::tls::{Dialer, Security};
@@ -112,7 +112,33 @@ async fn peers_with_different_cas_reject_each_other() {
     let theirs = TestCa::new();
     let (one, two) = pair_on(ours.node(), theirs.node()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("UnknownIssuer"));
+    assert_eq!(one.incompatibility(2), Some(Incompatibility::Ca));
     assert_eq!(two.stats().frames_in, 0);
+}
+
+#[tokio::test]
+async fn node_learns_that_its_peer_lacks_its_ca() {
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
+    std::fs::write(ours.ca(), [ours.authority.certificate(), theirs.authority.certificate()].concat())
+        .unwrap();
+    let (one, _two) = pair_on(ours.node(), theirs.node()).await;
+
+    assert!(not_sent(call(&one, 2, "x").await).contains("certificates from different CAs"));
+    assert_eq!(one.incompatibility(2), Some(Incompatibility::Ca));
+}
+
+#[tokio::test]
+async fn certificate_at_an_address_of_a_name_is_verified_against_the_name() {
+    let signed = TestCa::new();
+    let (one, two) = pair_on(signed.node(), signed.node()).await;
+    let call_as = async |name: &str| {
+        one.call_addr(&format!("{name}:7170 at {}", two.local_addr()), 0, "x".into(), LONG).await
+    };
+
+    // The certificate is valid only for 127.0.0.1, which is also the address that both calls connect to.
+    assert_eq!(call_as("127.0.0.1").await.unwrap(), "x");
+    let refusal = not_sent(call_as("nodes.example").await);
+    assert!(refusal.contains(r#"not valid for name "nodes.example""#), "{refusal}");
 }
 
 #[tokio::test]
