@@ -10,6 +10,7 @@ mod copied_cluster;
 mod corrupt_data_dir;
 mod embedding;
 mod full_cache;
+mod full_disk;
 mod graceful_shutdown;
 mod http;
 mod idempotency_budget;

@@ -130,6 +130,8 @@ pub struct PendingRecovery {
     pub survivors: BTreeSet<NodeId>,
     /// The nodes that must never return.
     pub lost_nodes: BTreeSet<NodeId>,
+    /// The survivors that had two data directories, either of which may lack what the other has acknowledged.
+    pub duplicated_nodes: BTreeSet<NodeId>,
     /// The groups that had lost their quorum.
     pub recovered_groups: BTreeSet<GroupId>,
     /// For each data group, the highest version (the increasing number of a write to a key) that it had
@@ -303,7 +305,7 @@ impl IdentityFile {
     }
 
     /// Durably assigns the disk to the cluster that a recovery creates. That cluster has a new id, which
-    /// excludes every other copy of a survivor, so it has no duplicated nodes.
+    /// excludes every other copy of a survivor, so it has no duplicated nodes, and this directory is no copy.
     ///
     /// # Errors
     /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
@@ -316,6 +318,7 @@ impl IdentityFile {
             cluster: Some(cluster),
             recovery: Some(recovery),
             duplicated: DuplicatedNodes::new(),
+            original: None,
             ..self.identity.clone()
         })
     }
@@ -335,6 +338,17 @@ impl IdentityFile {
     pub fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
+        self.set(identity)
+    }
+
+    /// Durably removes a group's log floor, because this node's replica defines the group's history from now
+    /// on.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn remove_floor(&mut self, group: GroupId) -> anyhow::Result<()> {
+        let mut identity = self.identity.clone();
+        identity.floors.remove(&group);
         self.set(identity)
     }
 
@@ -383,6 +397,11 @@ impl IdentityFile {
 
     /// Updates the identity, on disk first, so the node never acts on state that a restart loses.
     fn set(&mut self, identity: NodeIdentity) -> anyhow::Result<()> {
+        // A node with a full disk must be able to start, which confirms its identity without changing it.
+        if identity == self.identity {
+            return Ok(());
+        }
+
         self.save(&identity)?;
         self.identity = identity;
         Ok(())
@@ -444,7 +463,7 @@ pub fn set_aside_removed_node(data_dir: &Path) -> anyhow::Result<Option<PathBuf>
 /// Creates `dir` and its missing parents. Syncs the directory entry even if it already exists, because its
 /// creator may have crashed before doing so. Losing the directory in a power failure would lose the node's
 /// votes.
-fn create_durably(dir: &Path) -> std::io::Result<()> {
+pub(super) fn create_durably(dir: &Path) -> std::io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let absent = dir.ancestors().take_while(|path| !path.exists()).count();
     fs::create_dir_all(&dir)?;
@@ -525,6 +544,17 @@ mod tests {
         fs::remove_dir(&in_the_way).unwrap();
         file.set_cluster(membership("b")).unwrap();
         assert_eq!(IdentityFile::read(dir.path()).unwrap(), Some(file.identity));
+    }
+
+    #[test]
+    fn unchanged_identity_is_not_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = IdentityFile::open(dir.path(), 3).unwrap();
+        file.set_cluster(membership("a")).unwrap();
+
+        // A directory with the name of the temporary file makes every write fail.
+        fs::create_dir(dir.path().join("node.new")).unwrap();
+        file.set_cluster(membership("a")).unwrap();
     }
 
     #[test]

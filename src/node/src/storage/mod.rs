@@ -7,6 +7,7 @@
 //! snapshots.
 
 mod activity;
+mod directory_lock;
 mod disk_monitor;
 mod disk_usage;
 mod frozen_views;
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use activity::Activity;
 use arc_swap::ArcSwap;
+pub use directory_lock::DirectoryLock;
 pub use disk_monitor::{DiskMonitor, Shortage};
 pub use disk_usage::{free_bytes, tmpfs_size, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
@@ -482,6 +484,9 @@ impl Storage {
         }
 
         let describe = |(node, addr): (NodeId, String)| match self.transport.health(node) {
+            _ if let Some(cause) = self.transport.incompatibility(node) => {
+                format!("node {node} at {addr} ({cause})")
+            }
             Some(health) if health.state == PeerState::Alive => {
                 format!("node {node} at {addr} (it is up, but the connection to it is not established)")
             }

@@ -126,6 +126,12 @@ impl Node {
         self.log()
     }
 
+    /// Stops the node gracefully, and waits until its process has ended.
+    pub(crate) async fn stop(&self) {
+        self.signal(Signal::TERM);
+        eventually("the process ends", async || self.child.lock().unwrap().try_wait().unwrap()).await;
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child.lock().unwrap()), signal).unwrap();
     }
