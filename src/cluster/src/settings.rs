@@ -94,11 +94,20 @@ impl Settings {
     /// Returns this node's seeds at which a node of another cluster responds now.
     pub(crate) async fn own_foreign_seeds(&self) -> Vec<ForeignSeed> {
         let storage = self.node.storage();
-        let probes = storage.own_config.seeds.iter().map(async |seed| {
-            let cluster = storage.transport.occupant(seed, VIEW_TIMEOUT).await?.other_cluster?;
-            Some(ForeignSeed { node: storage.id, seed: seed.clone(), cluster_id: format!("{cluster:032x}") })
+        let deadline = Instant::now() + VIEW_TIMEOUT;
+        let probes = storage.own_config.seeds.iter().map(async |name| {
+            let seeds = storage.transport.resolve(name, VIEW_TIMEOUT).await.unwrap_or_default();
+            join_all(seeds.into_iter().map(|seed| self.as_foreign(seed, deadline))).await
         });
-        join_all(probes).await.into_iter().flatten().collect()
+        join_all(probes).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Describes a seed if a node of another cluster responds there by `deadline`.
+    async fn as_foreign(&self, seed: String, deadline: Instant) -> Option<ForeignSeed> {
+        let storage = self.node.storage();
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let cluster = storage.transport.occupant(&seed, timeout).await?.other_cluster?;
+        Some(ForeignSeed { node: storage.id, seed, cluster_id: format!("{cluster:032x}") })
     }
 
     /// Returns the value of every setting on every node and its source, and the seeds that belong to another

@@ -130,8 +130,8 @@ impl Bootstrap {
             survey.add_empty(&self.me.peer, me.clone())?;
         }
 
-        let responses = join_all(seeds.iter().map(|seed| self.probe(seed, PROBE_TIMEOUT))).await;
-        for (seed, response) in seeds.into_iter().zip(responses) {
+        let responses = join_all(seeds.iter().map(|name| self.probe_all_addresses(name))).await;
+        for (seed, response) in responses.into_iter().flatten() {
             // A seed that falls silent still belongs to its cluster, so it stays in `admitting` until it
             // responds differently.
             if response.is_ok() {
@@ -158,6 +158,18 @@ impl Bootstrap {
             }
         }
         Ok(survey)
+    }
+
+    /// Resolves a name in `--seeds`, and probes each of its addresses, which are seeds of their own. If it
+    /// cannot be resolved, the name is one seed that has not responded.
+    async fn probe_all_addresses(&self, name: &str) -> Vec<(String, anyhow::Result<ProbeResponse>)> {
+        let seeds = match self.storage.transport.resolve(name, PROBE_TIMEOUT).await {
+            Ok(seeds) => seeds,
+            Err(error) => return vec![(name.to_owned(), Err(error.into()))],
+        };
+
+        let responses = join_all(seeds.iter().map(|seed| self.probe(seed, PROBE_TIMEOUT))).await;
+        seeds.into_iter().zip(responses).collect()
     }
 
     /// Reports another process at this node's advertised address, which would make this node a member that no
@@ -660,6 +672,17 @@ impl Bootstrap {
         }
         Ok(())
     }
+}
+
+/// Returns the present addresses of the names in `--seeds`, except of those that cannot be resolved.
+pub(crate) async fn seed_addresses(storage: &Storage) -> Vec<String> {
+    let lookups = storage.own_config.seeds.iter().map(|name| storage.transport.resolve(name, PROBE_TIMEOUT));
+
+    let mut addresses = Vec::new();
+    for resolved in join_all(lookups).await {
+        addresses.extend(resolved.unwrap_or_default());
+    }
+    addresses
 }
 
 fn node_record(applicant: Applicant) -> (NodeId, NodeRecord) {

@@ -1,6 +1,7 @@
 //! Simulated nodes on one thread, each in its own runtime with a paused clock, driven round-robin.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -149,6 +150,12 @@ impl Cluster {
     }
 
     pub(super) fn start_with(seed: u64, size: NodeId, configure: fn(&mut Config)) -> Self {
+        let mut cluster = Self::start_unready(seed, size, configure);
+        cluster.until(|nodes| nodes.iter().all(Simulated::is_ready));
+        cluster
+    }
+
+    fn start_unready(seed: u64, size: NodeId, configure: fn(&mut Config)) -> Self {
         let dir = quorate_test_dir::tempdir().unwrap();
         let now_ns = Rc::new(Cell::new(1_000_000_000));
         let mut cluster =
@@ -157,8 +164,12 @@ impl Cluster {
             let node = Simulated::start(&cluster, id, FaultyDisk::default(), FaultySnapshots::default());
             cluster.nodes.push(node);
         }
-        cluster.until(|nodes| nodes.iter().all(Simulated::is_ready));
         cluster
+    }
+
+    /// Returns the cluster id of each node.
+    fn cluster_ids(&self) -> Vec<Option<String>> {
+        self.nodes.iter().map(|node| node.node.storage().cluster_id()).collect()
     }
 
     fn config(&self, id: NodeId) -> Config {
@@ -331,4 +342,40 @@ fn trace(seed: u64) -> Vec<String> {
 fn simulation_is_deterministic() {
     assert_eq!(trace(1), trace(1));
     assert_ne!(trace(1), trace(2));
+}
+
+/// The only seed of the nodes in the tests of names.
+const HEADLESS: &str = "nodes:42";
+
+#[test]
+fn name_with_all_addresses_forms_one_cluster_even_if_each_node_expects_one() {
+    let mut cluster = Cluster::start_unready(7, 3, |config| {
+        config.seeds = vec![HEADLESS.to_owned()];
+        config.bootstrap_expect = 1;
+    });
+    for id in 1..=3 {
+        cluster.wires.add_to_name(HEADLESS, addr(id, 42));
+    }
+
+    cluster.until(|nodes| nodes.iter().all(Simulated::is_ready));
+    let ids = cluster.cluster_ids();
+    assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+}
+
+#[test]
+fn name_whose_addresses_appear_one_by_one_forms_one_cluster_once_it_has_the_expected_majority() {
+    let mut cluster = Cluster::start_unready(7, 5, |config| {
+        config.seeds = vec![HEADLESS.to_owned()];
+        config.bootstrap_expect = 3;
+    });
+
+    // The nodes that are not in the name yet see those that are, and so may find three nodes early.
+    for (listed, id) in (1..).zip([5, 4, 3, 2, 1]) {
+        cluster.wires.add_to_name(HEADLESS, addr(id, 42));
+        cluster.drive(Duration::from_secs(1));
+
+        let clusters: BTreeSet<String> = cluster.cluster_ids().into_iter().flatten().collect();
+        assert_eq!(clusters.len(), usize::from(listed >= 2), "with {listed} addresses");
+    }
+    cluster.until(|nodes| nodes.iter().all(Simulated::is_ready));
 }

@@ -237,8 +237,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "seeds",
         value: "HOST:PORT,…",
         default: None,
-        help: "Peer addresses used to bootstrap the cluster, join it, or rediscover it after an address \
-             change",
+        help: "Peer addresses used to bootstrap the cluster, join it, or rediscover it after this node's \
+             address has changed. A name stands for all its addresses",
         apply: |s, t| assign(&mut s.node.seeds, list(t)),
     },
     Setting {
@@ -246,7 +246,8 @@ pub const SETTINGS: &[Setting] = &[
         value: "N",
         default: None,
         help: "Bootstrap a new cluster once this many empty nodes, and more than half of --seeds, have found each \
-             other; 0: only join. Default: 0 with --seeds, otherwise 1",
+             other; 0: only join. If a name in --seeds has several addresses, set it above half of all nodes. \
+             Default: 0 with --seeds, otherwise 1",
         apply: |s, t| assign(&mut s.node.bootstrap_expect, number(t)),
     },
     Setting {
