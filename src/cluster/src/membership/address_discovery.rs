@@ -2,11 +2,11 @@
 //! once, as Kubernetes pods do.
 //!
 //! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
-//! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
-//! known and reported addresses of that node, and one reachable node. The transport handshake ensures that
-//! only nodes of this cluster respond. A response is trusted only for the sender's own address; the other
-//! addresses in it are hints for the next iteration. Once there is a quorum, each node writes its own
-//! addresses to the metadata.
+//! without knowing each other's addresses. So while a node is unreachable, this node queries the known and
+//! reported addresses of that node, one reachable node and, if it has moved itself, its seeds. The transport
+//! handshake ensures that only nodes of this cluster respond. A response is trusted only for the sender's own
+//! address; the other addresses in it are hints for the next iteration. Once there is a quorum, each node
+//! writes its own addresses to the metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
 use quorate_runtime::random;
 
+use super::bootstrap::seed_addresses;
 use crate::admin::AdminClient;
 use crate::admin_requests::{AddressReport, AdminRequest, JsonResponse};
 use crate::changes::Changes;
@@ -33,8 +34,10 @@ use crate::reconcile_failures::Failures;
 /// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]
 pub(crate) struct DiscoveredAddresses {
-    /// Addresses that nodes reported as their own.
+    /// Addresses that nodes reported as their own, to this process or to an earlier one.
     found: Addresses,
+    /// The addresses in the metadata when it was last read.
+    written: Addresses,
     /// Second-hand addresses of unreachable nodes, to be queried in the next iteration.
     hints: BTreeSet<String>,
 }
@@ -56,7 +59,11 @@ impl AddressDiscovery {
         admin: Arc<AdminClient>,
         me: NodeSpec,
     ) -> Self {
-        Self { storage, metadata, admin, me, moved: Mutex::default() }
+        // After a restart, the local metadata lacks the latest entries until there is a leader. Its addresses
+        // must not replace the stored ones, which may be needed to elect that leader.
+        let moved =
+            Mutex::new(DiscoveredAddresses { found: storage.peers(), ..DiscoveredAddresses::default() });
+        Self { storage, metadata, admin, me, moved }
     }
 
     /// Background task that runs address discovery while any node is unreachable.
@@ -97,7 +104,13 @@ impl AddressDiscovery {
                 .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
         candidates.extend(unreached.into_values());
-        candidates.extend(self.storage.config().seeds.iter().cloned());
+        // A node at its recorded address is found by the others. It does not query its seeds, because a stray
+        // process there would learn the members' addresses, and take the place of a member that restarts.
+        let has_moved =
+            self.storage.identity.lock().identity.address.recorded.as_ref() != Some(&self.me.peer);
+        if has_moved {
+            candidates.extend(seed_addresses(&self.storage).await);
+        }
         candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
 
         // One reachable node, chosen at random, is queried too, because it may know the new addresses.
@@ -149,12 +162,17 @@ impl AddressDiscovery {
     pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
         let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
         let mut others: Addresses = others.map(|(&node, record)| (node, record.peer.clone())).collect();
-        let found = {
-            let found = &mut self.moved.lock().found;
-            found.retain(|node, addr| others.get(node).is_some_and(|written| written != addr));
-            found.clone()
-        };
-        others.extend(found);
+
+        // A discovered address is obsolete once the node has written that address, or any new one.
+        let mut moved = self.moved.lock();
+        let before = std::mem::replace(&mut moved.written, others.clone());
+        moved.found.retain(|node, addr| {
+            let Some(written) = others.get(node) else { return false };
+            written != addr && before.get(node).is_none_or(|before| before == written)
+        });
+        others.extend(moved.found.clone());
+        drop(moved);
+
         self.save_addresses(others);
     }
 

@@ -1,9 +1,10 @@
 //! Nodes that come back under other addresses.
 
 use quorate_config::read_consistency::Consistency;
+use quorate_node::storage::IdentityFile;
 use quorate_primitives::NodeId;
 
-use super::fakes::SingleNode;
+use super::fakes::{DEAD_ADDR, SingleNode};
 use super::harness::*;
 
 const ALL: [NodeId; 3] = [1, 2, 3];
@@ -73,4 +74,30 @@ async fn nodes_that_swap_addresses_are_not_confused() {
     addresses.rotate_left(1);
     restart_at(&mut cluster, &ALL, &addresses, &[]).await;
     assert_all_know_all(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn outdated_metadata_does_not_replace_a_stored_address_after_a_restart() {
+    let mut cluster = TestCluster::start().await;
+    for node in ALL {
+        cluster.stop(node).await;
+    }
+
+    // Node 1 has discovered a new address of node 2, which the metadata does not have.
+    let mut file = IdentityFile::open(&cluster.config(1).data_dir, 1).unwrap();
+    let mut membership = file.identity.cluster.clone().unwrap();
+    membership.peers.insert(2, DEAD_ADDR.to_owned());
+    file.set_cluster(membership).unwrap();
+    cluster.restart(1).await;
+    let control = &cluster.at(1).control;
+    until("the metadata is loaded", || control.metadata.get().is_some()).await;
+
+    let mut metadata = (*control.metadata.get().unwrap()).clone();
+    control.addresses.learn_addresses(&metadata);
+    assert_eq!(control.storage.peers()[&2], DEAD_ADDR);
+
+    // An address that node 2 writes afterwards is newer.
+    metadata.nodes.get_mut(&2).unwrap().peer = "127.0.0.1:2".to_owned();
+    control.addresses.learn_addresses(&metadata);
+    assert_ne!(control.storage.peers()[&2], DEAD_ADDR);
 }
