@@ -12,7 +12,7 @@ use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::deadline::deadline_in;
 use quorate_node::requests::Requests;
-use quorate_node::storage::Storage;
+use quorate_node::storage::{DirectoryLock, Storage};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -50,6 +50,8 @@ pub(crate) struct ControlPlane {
     pub(crate) requests: Arc<Requests>,
     /// The background tasks, which are aborted when the node stops.
     pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
+    /// The lock of the data directory, until the node has stopped. The simulator has none.
+    pub(crate) directory_lock: Mutex<Option<DirectoryLock>>,
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) admin: Arc<AdminClient>,
     pub(crate) operations: Arc<Operations>,
@@ -172,6 +174,7 @@ impl ControlPlane {
             Self {
                 node,
                 tasks,
+                directory_lock: Mutex::default(),
                 storage,
                 requests,
                 metadata,

@@ -97,7 +97,10 @@ impl ControlPlane {
         timeout_at(deadline, self.storage.transport.shutdown()).await.map_err(|_| StopError::Connections)?;
         let log = self.storage.replicas.deps().log.clone();
         let closed = timeout_at(deadline, blocking::run(move || log.close())).await;
-        match closed.map_err(|_| StopError::LogLate)? {
+        let closed = closed.map_err(|_| StopError::LogLate)?;
+
+        *self.directory_lock.lock() = None;
+        match closed {
             Ok(Ok(())) => tracing::info!("stopped"),
             Ok(Err(error)) => return Err(StopError::Log(error.to_string())),
             Err(error) => return Err(StopError::Log(error.to_string())),

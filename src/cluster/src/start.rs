@@ -14,7 +14,9 @@ use quorate_group::{
 use quorate_node::Node;
 use quorate_node::UserSettings;
 use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
-use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, NodeIdentity, Storage, free_bytes};
+use quorate_node::storage::{
+    DirectoryLock, DiskMonitor, Generation, IdentityFile, NodeIdentity, Storage, free_bytes,
+};
 use quorate_primitives::{blocking, task};
 use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::clock::boot_ns;
@@ -64,6 +66,7 @@ impl ClusterNode {
         client_memory: Arc<ClientMemory>,
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
+        let lock = DirectoryLock::acquire(&config.data_dir)?;
         let generation = Generation::check(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         anyhow::ensure!(
@@ -114,8 +117,9 @@ impl ClusterNode {
         };
 
         let started = start.await;
-        if started.is_err() {
-            listening.shutdown().await;
+        match &started {
+            Ok(node) => *node.control.directory_lock.lock() = Some(lock),
+            Err(_) => listening.shutdown().await,
         }
         started
     }
@@ -256,6 +260,7 @@ impl ControlPlane {
         self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
+        self.spawn("copy check", copy_check::stop_if_refused(storage.clone()));
         self.spawn("duplicated nodes", duplicated_nodes::record(storage.clone()));
         self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());

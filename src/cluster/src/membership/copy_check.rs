@@ -2,17 +2,20 @@
 //!
 //! A copy has the ids and the peer addresses of its original, so it looks like a node that has moved. A
 //! node that starts at another address than the one recorded in its data directory therefore first searches
-//! for a running process with its id. If such a process responds, the data directory is marked as a copy
-//! until an operator removes the mark. A copy that escapes this search is found once both processes run
+//! for a running process with its id. A copy that escapes this search is refused by the members to which the
+//! other process is connected. In both cases, the data directory is marked as a copy until an operator
+//! removes the mark. If the members have admitted both processes, they refuse both
 //! ([`super::duplicated_nodes`]).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use quorate_config::Config;
+use quorate_node::storage::Storage;
 use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
 use quorate_primitives::NodeId;
-use quorate_transport::peer::{Duplicate, Transport};
+use quorate_transport::peer::{Duplicate, Incumbent, Transport};
 
 use super::duplicated_nodes::refuse_if_duplicated;
 use crate::limits::COPY_CHECK_TIMEOUT;
@@ -20,11 +23,12 @@ use crate::limits::COPY_CHECK_TIMEOUT;
 /// The reason why a copy does not start.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this data directory is a copy of node {node}: the original was found running {original}. A copy would \
-     join the original's cluster and corrupt its data. To clone a cluster, run `quorate backup create` on it, and \
-     `quorate backup restore` on a new cluster with empty data directories. This directory stays stopped. \
-     Only if it must take the original's place, stop the original permanently and run `quorate repair \
-     --data-dir {data_dir} --replace-original`"
+    "this data directory is a copy of node {node}, or the other way round: another process was found running as \
+     that node {original}. Either directory may be the outdated one, so keep both until you know which has served \
+     clients last (docs/operations/runbook.md). To clone a cluster, run `quorate backup create` on it, and \
+     `quorate backup restore` on a new cluster with empty data directories. This directory stays stopped. Only if \
+     it must take the other's place, stop the other permanently and run `quorate repair --data-dir {data_dir} \
+     --replace-original`"
 )]
 struct CopyRefused {
     node: NodeId,
@@ -42,7 +46,7 @@ pub(crate) fn refuse_known_copy(config: &Config, identity: &NodeIdentity) -> any
 }
 
 /// Makes this node respond to the search that a copy of it runs at startup. Call this before the stores
-/// load, which can take minutes.
+/// load, which can take minutes, but only with the lock of the data directory.
 pub(crate) fn respond_to_copies(identity: &NodeIdentity, transport: &Transport) -> anyhow::Result<()> {
     if let Some(cluster) = &identity.cluster {
         transport.set_cluster(cluster.numeric_id()?);
@@ -88,7 +92,23 @@ pub(crate) async fn check(
         Some(Duplicate { addr, relay: Some(relay) }) => format!("as a peer of node {relay} at {addr}"),
     };
 
-    file.set_original(Some(original.clone()))
+    mark_as_copy(config, file, &original)
+}
+
+/// Background task that marks the data directory and stops the node if a member refuses it as a newcomer.
+pub(crate) async fn stop_if_refused(storage: Arc<Storage>) {
+    let Incumbent { address, member } = storage.transport.refused_as_newcomer().await;
+    let original = format!("at {address}, connected to node {member}");
+
+    if let Err(refusal) = mark_as_copy(&storage.own_config, &mut storage.identity.lock(), &original) {
+        storage.fail(format!("{refusal:#}"));
+    }
+}
+
+/// Marks the data directory as a copy of the process that `original` describes. Always fails, with the reason
+/// why the node must stop.
+fn mark_as_copy(config: &Config, file: &mut IdentityFile, original: &str) -> anyhow::Result<()> {
+    file.set_original(Some(original.to_owned()))
         .with_context(|| format!("marking this data directory as a copy of the node that runs {original}"))?;
     refuse_known_copy(config, &file.identity)
 }

@@ -153,3 +153,18 @@ async fn waiting_node_names_the_missing_seeds() {
     assert!(node.status().ready().checks.iter().any(|check| check.detail.contains(&expected)));
     node.shutdown().await;
 }
+
+/// A process responds to identity queries as soon as it has its peer port. It must therefore fail at the lock
+/// of the directory, and not at that port, which the first process has too.
+#[tokio::test(flavor = "multi_thread")]
+async fn second_process_on_a_directory_fails_before_it_listens_for_peers() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let first = start(&dir, &Config { id: 1, peer: any_local_addr(), ..Config::default() }).await;
+    let config =
+        Config { peer: first.storage().transport.local_addr(), ..(*first.storage().own_config).clone() };
+
+    let error = ClusterNode::start(config, any_local_addr()).await.unwrap_err();
+
+    assert!(error.to_string().contains("is in use by another process"), "{error:#}");
+    first.shutdown().await;
+}

@@ -24,7 +24,7 @@ use quorate_config::namespace::EvictionPolicy;
 use quorate_config::online::EVICTION_POLICY;
 use quorate_config::resource_plan::VALUE_COPIES;
 use quorate_config::units::format_bytes;
-use quorate_node::storage::Generation;
+use quorate_node::storage::{DirectoryLock, Generation};
 use quorate_primitives::blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -57,14 +57,18 @@ fn import_once(config: &Config) -> Result<(), Failure> {
     let in_data_dir = |error: io::Error| {
         Failure::error("The data of Redis cannot be imported", format!("{}: {error}", data_dir.display()))
     };
-    let _lock = lock(data_dir).map_err(in_data_dir)?;
+
+    // The lock keeps a second process from deleting the directory of an import in progress. A directory of
+    // another version is refused before anything in it is changed.
+    let _lock = DirectoryLock::acquire(data_dir).map_err(unusable)?;
+    let stored = quorate_node::stored_node(data_dir).map_err(unusable)?;
+    quorate_node::stored_node(&data_dir.join(COMPLETE)).map_err(unusable)?;
 
     if !data_dir.join(COMPLETE).exists() {
         if data_dir.join(PARTIAL).exists() {
             fs::remove_dir_all(data_dir.join(PARTIAL)).map_err(in_data_dir)?;
         }
 
-        let stored = quorate_node::stored_node(data_dir).map_err(|error| failed(format!("{error:#}")))?;
         // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at
         // first.
         if stored.is_some_and(|node| node.in_cluster) {
@@ -93,19 +97,6 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         old_files::set_aside(config, &data_dir.join(COMPLETE))?;
     }
     move_into_place(data_dir).map_err(in_data_dir)
-}
-
-/// Keeps a second process from deleting the directory of an import in progress.
-fn lock(data_dir: &Path) -> io::Result<File> {
-    let directory = File::open(data_dir)?;
-    match directory.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => {
-            Err(io::Error::other("another node is starting in this directory"))
-        }
-        // Some network file systems cannot lock a directory. Continue without the lock, because the log of
-        // the private node has its own lock.
-        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(directory),
-    }
 }
 
 fn files_to_import(config: &Config, has_started_before: bool) -> Result<Option<RedisFiles>, Failure> {
@@ -248,6 +239,11 @@ fn move_into_place(data_dir: &Path) -> io::Result<()> {
 
 fn failed(detail: impl ToString) -> Failure {
     Failure::error("The data of Redis cannot be imported", detail.to_string())
+}
+
+/// Reports a fault of the data directory that has nothing to do with an import.
+fn unusable(error: anyhow::Error) -> Failure {
+    Failure::error("The data directory cannot be used", format!("{error:#}"))
 }
 
 fn with_remedy(failure: Failure) -> Failure {

@@ -53,8 +53,7 @@ pub(super) fn set_aside(config: &Config, node_dir: &Path) -> Result<(), Failure>
 
 /// Fails if a node that has its own data finds a file that Redis would load instead.
 pub(super) fn refuse_foreign(config: &Config) -> Result<(), Failure> {
-    let identity =
-        IdentityFile::read(&config.data_dir).map_err(|error| super::failed(format!("{error:#}")))?;
+    let identity = IdentityFile::read(&config.data_dir).map_err(super::unusable)?;
     let known = identity.map(|identity| identity.known_dumps).unwrap_or_default();
     let remedy = "To replace the data of a single node with this file's, delete node.json, log and snapshots from its \
         data directory. In a cluster, use `quorate import`";
