@@ -1,5 +1,5 @@
 //! Tests with real processes that a node refuses to start from a copy of another running node's data
-//! directory, while a node that has really moved to a new address starts.
+//! directory, and stops no other node, while a node that has really moved to a new address starts.
 
 use std::fs;
 use std::process::Command;
@@ -16,9 +16,33 @@ impl Machine {
     async fn create(&self, ports: &[u16], copies: &[&str]) {
         drop(self.start_all("original", ports).await);
         for copy in copies {
-            let copied =
-                Command::new("cp").args(["-R", "original", copy]).current_dir(&self.directory).status();
-            assert!(copied.unwrap().success());
+            for id in 1..=ports.len() {
+                self.copy_original(copy, id);
+            }
+        }
+    }
+
+    /// Copies the directory of a stopped or paused node of the cluster `original` to the cluster `copy`.
+    fn copy_original(&self, copy: &str, id: usize) {
+        fs::create_dir_all(self.directory.path().join(copy)).unwrap();
+        let copied =
+            Command::new("cp").arg("-R").args([self.data("original", id), self.data(copy, id)]).status();
+        assert!(copied.unwrap().success());
+    }
+
+    /// Makes the cluster refuse both processes of a node: its copy is admitted while the original is paused.
+    /// `meanwhile` runs during the pause.
+    async fn duplicate(&self, original: &Node, id: usize, meanwhile: impl AsyncFnOnce(&Node)) {
+        original.signal(Signal::STOP);
+        let copy = self.spawn("copy", id, &STAGING);
+        copy.ready().await;
+        meanwhile(&copy).await;
+        original.signal(Signal::CONT);
+
+        let [first, second] = [PRODUCTION, STAGING].map(|ports| self.address(ports[id - 1]));
+        for process in [original, &copy] {
+            let log = process.failure().await;
+            assert!(log.contains(&format!("as node {id} at once, at {first} and at {second}")), "{log}");
         }
     }
 
@@ -35,6 +59,15 @@ impl Machine {
     async fn await_recorded(&self, name: &str, id: usize, port: u16) {
         eventually("the node records its address", async || {
             (self.identity(name, id)["address"]["recorded"] == self.address(port)).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until a node has stored the port of a peer, unless that peer is the node itself.
+    async fn await_peer(&self, name: &str, id: usize, peer: usize, port: u16) {
+        eventually("the node stores its peer's address", async || {
+            let stored = &self.identity(name, id)["cluster"]["peers"][peer.to_string()];
+            (id == peer || *stored == self.address(port)).then_some(())
         })
         .await;
     }
@@ -58,10 +91,22 @@ impl Machine {
 impl Node {
     async fn assert_refused(&self) {
         assert!(!self.logs("serving").await, "the copy has started");
-        let log = self.log();
-        for expected in ["is a copy of node", "backup create", "backup restore", "--replace-original"] {
+        self.assert_stops_as_copy().await;
+    }
+
+    async fn assert_stops_as_copy(&self) {
+        let log = self.failure().await;
+        for expected in
+            ["is a copy of node", "keep both", "backup create", "backup restore", "--replace-original"]
+        {
             assert!(log.contains(expected), "{expected} is not in {log}");
         }
+    }
+
+    /// Writes a key, and returns its version.
+    async fn put(&self, key: &str) -> u64 {
+        let response = Client::new(self.http).put(&format!("/v1/kv/default/{key}"), r#"{"value":"v"}"#).await;
+        response.json(201)["version"].as_u64().unwrap()
     }
 }
 
@@ -131,26 +176,15 @@ async fn copy_is_checked_at_each_start_until_its_cluster_records_the_address() {
 
 #[tokio::test]
 #[ignore = "slow: over a second of CPU time"]
-async fn copy_and_original_that_run_at_once_are_refused_until_the_node_is_replaced() {
+async fn copy_and_original_that_were_both_admitted_are_refused_until_the_node_is_replaced() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["copy"]).await;
-    let [one, two] = [1, 2].map(|id| machine.spawn("original", id, &PRODUCTION));
-    for (id, original) in [(1, &one), (2, &two)] {
+    let [one, two, three] = [1, 2, 3].map(|id| machine.spawn("original", id, &PRODUCTION));
+    for original in [&one, &two, &three] {
         original.ready().await;
-        machine.spawn("copy", id, &STAGING).assert_refused().await;
     }
-
-    // The copy of a stopped node looks like a node that has moved, until the original returns.
-    let moved = machine.spawn("copy", 3, &STAGING);
-    moved.ready().await;
-    machine.await_recorded("copy", 3, STAGING[2]).await;
-    let original = machine.spawn("original", 3, &PRODUCTION);
-
+    machine.duplicate(&three, 3, async |_| machine.await_recorded("copy", 3, STAGING[2]).await).await;
     let [first, second] = [PRODUCTION[2], STAGING[2]].map(|port| machine.address(port));
-    for process in [original, moved] {
-        let log = process.failure().await;
-        assert!(log.contains(&format!("as node 3 at once, at {first} and at {second}")), "{log}");
-    }
 
     // `quorate repair` must report the duplicate instead of advising to start either directory.
     for arguments in [&["repair"][..], &["repair", "--replace-original", "--yes"]] {
@@ -185,14 +219,8 @@ async fn copy_that_starts_while_its_original_is_paused_is_found_when_that_resume
     machine.create(&PRODUCTION, &["copy"]).await;
     let originals = machine.start_all("original", &PRODUCTION).await;
 
-    originals[1].signal(Signal::STOP);
-    let copy = machine.spawn("copy", 2, &STAGING);
-    assert!(copy.logs("serving").await, "{}", copy.log());
-    originals[1].signal(Signal::CONT);
+    machine.duplicate(&originals[1], 2, async |_| {}).await;
 
-    for process in [&originals[1], &copy] {
-        assert!(process.failure().await.contains("two processes have run as node 2"));
-    }
     originals[2].doctor_reports("two processes have run as node 2").await;
     let (is_written, output) = originals[0].run(&["set", "key", "value"]);
     assert!(is_written, "{output}");
@@ -200,16 +228,152 @@ async fn copy_that_starts_while_its_original_is_paused_is_found_when_that_resume
 
 #[tokio::test]
 #[ignore = "slow: over a second of CPU time"]
-async fn copy_with_the_advertised_address_of_its_original_is_found() {
+async fn clones_with_the_advertised_addresses_of_their_originals_stop_only_themselves() {
+    let machine = Machine::new();
+    machine.create(&PRODUCTION, &["clone"]).await;
+    let originals = machine.start_all("original", &PRODUCTION).await;
+    await_all_connected(&originals).await;
+
+    let spawn = |id: usize| {
+        let advertised = format!("--advertise-peer={}", machine.address(PRODUCTION[id - 1]));
+        machine.spawn_with("clone", id, STAGING[id - 1], &PRODUCTION, &[&advertised])
+    };
+    for clone in [1, 2, 3].map(spawn) {
+        clone.assert_stops_as_copy().await;
+    }
+
+    for (id, original) in (1..).zip(&originals) {
+        original.put(&format!("key-{id}")).await;
+        spawn(id).assert_refused().await;
+    }
+}
+
+/// Waits until each node has connected to all others. A node can be ready before that.
+async fn await_all_connected(nodes: &[Node]) {
+    for node in nodes {
+        node.doctor_reports("3/3 nodes up").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn old_machines_that_boot_after_a_move_stop_no_healthy_node() {
+    let machine = Machine::new();
+    let mut nodes = machine.start_all("original", &PRODUCTION).await;
+
+    // The moved nodes keep their configuration, so their seeds are the old machines.
+    let spawn_moved = |id: usize| machine.spawn_with("moved", id, STAGING[id - 1], &PRODUCTION, &[]);
+    for id in 1..=3 {
+        drop(nodes.remove(0));
+        machine.copy_original("moved", id);
+        nodes.push(spawn_moved(id));
+        nodes[2].ready().await;
+        for other in 1..=3 {
+            let name = if other <= id { "moved" } else { "original" };
+            machine.await_peer(name, other, id, STAGING[id - 1]).await;
+        }
+        machine.await_recorded("moved", id, STAGING[id - 1]).await;
+    }
+    await_all_connected(&nodes).await;
+
+    // The second and third old directories know the new address of a member. The first knows none.
+    for old in [2, 3].map(|id| machine.spawn("original", id, &PRODUCTION)) {
+        old.assert_stops_as_copy().await;
+    }
+    let stray = machine.spawn("original", 1, &PRODUCTION);
+    stray.waits_because("leaders").await;
+
+    // While the real node is down, the others search for it, and must not find the stray at their seeds.
+    drop(nodes.remove(0));
+    eventually("the others have missed node 1 for several searches", async || {
+        let seen = nodes[0].cluster().await["nodes"][0]["seen"].clone();
+        (seen["state"] != "down" || seen["for_ms"].as_u64().unwrap() > 3000).then_some(())
+    })
+    .await;
+    nodes.push(spawn_moved(1));
+    nodes[2].ready().await;
+
+    for (number, node) in nodes.iter().enumerate() {
+        node.put(&format!("key-{number}")).await;
+    }
+    stray.waits_because("leaders").await;
+    assert!(!stray.log().contains("connected to peer"), "{}", stray.log());
+}
+
+/// Returns the arguments of the `quorate repair` commands in the runbook's example for duplicated nodes.
+fn runbook_repairs() -> Vec<Vec<String>> {
+    let runbook = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/runbook.md");
+    let runbook = fs::read_to_string(runbook).unwrap();
+    let (_, section) = runbook.split_once("### Several refused nodes").unwrap();
+
+    let mut commands = Vec::new();
+    for line in section.lines().take_while(|line| !line.starts_with("### ")) {
+        if let Some(arguments) = line.strip_prefix("$ quorate repair ") {
+            commands.push(arguments.split(' ').map(str::to_owned).collect());
+        }
+    }
+    commands
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn runbook_recovers_all_three_nodes_after_two_were_refused() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["copy"]).await;
     let originals = machine.start_all("original", &PRODUCTION).await;
+    await_all_connected(&originals).await;
+    let version = originals[2].put("before").await;
 
-    let advertised = format!("--advertise-peer={}", machine.address(PRODUCTION[1]));
-    let copy = machine.spawn_with("copy", 2, STAGING[1], &PRODUCTION, &[&advertised]);
+    // Two originals are paused together, so their copies form the quorum with node 3.
+    originals[1].signal(Signal::STOP);
+    let second_copy = machine.spawn("copy", 2, &STAGING);
+    second_copy.ready().await;
+    machine.duplicate(&originals[0], 1, async |copy| assert!(copy.put("at-the-copy").await > version)).await;
+    originals[1].signal(Signal::CONT);
+    for process in [&originals[1], &second_copy] {
+        assert!(process.failure().await.contains("as node 2 at once"));
+    }
+    drop(originals);
 
-    assert!(copy.failure().await.contains("two processes have run as node 2"));
-    originals[0].doctor_reports(&format!("(listening on {})", machine.address(STAGING[1]))).await;
+    // The operator keeps the copy of node 1, and the outdated original of node 2.
+    let survivors = [("copy", 1, STAGING), ("original", 2, PRODUCTION), ("original", 3, PRODUCTION)];
+    let commands = runbook_repairs();
+    assert_eq!(commands.len(), 2);
+    let mut plan = String::new();
+    for command in commands {
+        for (name, id, _) in survivors {
+            let mut repair = quorate();
+            repair.args(["repair", "--yes"]).current_dir(&machine.directory);
+            for argument in &command {
+                match argument.as_str() {
+                    "DIR" => repair.arg(machine.data(name, id)),
+                    _ => repair.arg(argument.replace("ID", &id.to_string())),
+                };
+            }
+
+            let output = repair.output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            plan = String::from_utf8(output.stdout).unwrap();
+        }
+    }
+    assert!(
+        plan.contains("Node 2 had two data directories") && plan.contains("Group 1 is recovered"),
+        "{plan}"
+    );
+
+    let nodes = survivors.map(|(name, id, ports)| machine.spawn(name, id, &ports));
+    for node in &nodes {
+        node.ready().await;
+        for key in ["before", "at-the-copy"] {
+            assert_eq!(
+                Client::new(node.http).get(&format!("/v1/kv/default/{key}")).await.status,
+                200,
+                "{key}"
+            );
+        }
+    }
+    nodes[0].doctor_reports("the cluster tolerates 1 node").await;
+    assert!(nodes[1].put("after").await > version + 1_000_000, "the versions have not jumped");
 }
 
 #[tokio::test]

@@ -56,6 +56,13 @@ impl OfflineNode {
             return Ok(());
         }
 
+        for (group, floor) in plan.floors(node) {
+            // In a recovered group, a higher floor would be that of an abandoned attempt.
+            if plan.recovered_groups.contains_key(&group) || file.identity.floors.get(&group) < Some(&floor) {
+                file.set_floor(group, floor)?;
+            }
+        }
+
         for (&group, change) in &plan.recovered_groups {
             if change.deleted.contains_key(&node) {
                 // This node's replica cannot be loaded, so the plan discards it. If it were kept, it would
@@ -76,6 +83,7 @@ impl OfflineNode {
                 // This replica defines the group's history from now on.
                 self.log.mark_recovered(group).await?;
                 file.set_diverged(group, None)?;
+                file.remove_floor(group)?;
             }
         }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use quorate_api::health::named;
+use quorate_group::LogFloor;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_primitives::time::UnixTime;
@@ -25,6 +26,9 @@ use crate::limits::UNKNOWN_SKIPS_MAX;
 pub struct RecoveryPlan {
     /// The new id of the cluster. Only nodes that have applied this same plan accept each other.
     pub cluster_id: String,
+    /// The survivors that had two data directories. They supply their logs, but count towards no quorum,
+    /// because the directory that is kept may lack what the other has acknowledged.
+    pub duplicated_nodes: BTreeSet<NodeId>,
     /// The groups that have a quorum among the survivors.
     pub intact_groups: Vec<GroupId>,
     /// The groups that have no quorum among the survivors, each with its plan.
@@ -101,12 +105,10 @@ impl RecoveryPlan {
         check_nodes(&reports, &cluster, &groups, &recovery.lost_nodes)?;
 
         let (intact_groups, lost_groups): (Vec<GroupId>, Vec<GroupId>) =
-            groups.iter().partition(|&&group| has_quorum(&reports, group));
+            groups.iter().partition(|&&group| has_quorum(&reports, group, &recovery.duplicated_nodes));
         recovery.recovered_groups.extend(&lost_groups);
-        ensure!(
-            !recovery.recovered_groups.is_empty(),
-            "every group has a quorum among these nodes; start them, and run `quorate node remove` for each lost node"
-        );
+        ensure!(!recovery.recovered_groups.is_empty(), why_needless(&recovery.duplicated_nodes));
+
         let mut states = OpenStates::new();
         for &group in groups.iter().filter(|&&group| group != META_GROUP) {
             let state =
@@ -115,7 +117,17 @@ impl RecoveryPlan {
             states.insert(group, state);
         }
         recovery.version_floor = version_floor(&reports, cluster.version_floor);
+
+        // The metadata may have the address of a duplicated node's other directory.
+        let mut peers = Addresses::new();
+        for (node, in_metadata) in cluster.peers {
+            if let Some(report) = reports.get(&node) {
+                peers.insert(node, report.address.clone().unwrap_or(in_metadata));
+            }
+        }
+
         Ok(Self {
+            duplicated_nodes: recovery.duplicated_nodes.clone(),
             cluster_id: format!("{:032x}", reports.values().fold(0, |id, report| id ^ report.nonce)),
             intact_groups,
             recovered_groups: lost_groups
@@ -128,7 +140,7 @@ impl RecoveryPlan {
             in_doubt: in_doubt(&reports, &states, &recovery.recovered_groups),
             unowned_slots: unowned_slots(&states).spans(),
             recovery,
-            peers: cluster.peers.into_iter().filter(|(node, _)| reports.contains_key(node)).collect(),
+            peers,
             reports,
         })
     }
@@ -137,6 +149,48 @@ impl RecoveryPlan {
     pub fn survivors(&self) -> Vec<NodeId> {
         self.reports.keys().copied().collect()
     }
+
+    /// Returns the log floors that keep a survivor from electing a replica that lacks entries. Only a
+    /// duplicated node needs any. Its vote does not count in this plan, but Raft counts it.
+    pub(super) fn floors(&self, node: NodeId) -> BTreeMap<GroupId, LogFloor> {
+        let mut floors = BTreeMap::new();
+        if !self.duplicated_nodes.contains(&node) {
+            return floors;
+        }
+
+        for &group in self.intact_groups.iter().chain(self.recovered_groups.keys()) {
+            let Some((_, best)) = most_advanced(&self.reports, group) else { continue };
+            let is_voter = replicas(&self.reports, group)
+                .any(|(_, replica)| replica.voters.iter().any(|voters| voters.contains(&node)));
+
+            let floor = match self.recovered_groups.get(&group) {
+                _ if !is_voter => continue,
+                None => best.last,
+                Some(change) if change.source == node => continue,
+                // This is the entry with which the source sets the new members.
+                Some(change) => {
+                    LogFloor { term: change.term, node: change.source, index: best.last.index + 1 }
+                }
+            };
+            floors.insert(group, floor);
+        }
+        floors
+    }
+}
+
+/// Explains what to do instead of a recovery, if every group has a quorum.
+fn why_needless(duplicated_nodes: &BTreeSet<NodeId>) -> String {
+    if duplicated_nodes.is_empty() {
+        return "every group has a quorum among these nodes; start them, and run `quorate node remove` for each \
+                lost node"
+            .to_owned();
+    }
+
+    let refused = named("node", &Vec::from_iter(duplicated_nodes));
+    format!(
+        "every group has a quorum without {refused}, which cannot start; start the other nodes, and run `quorate \
+         node remove` for {refused} and for each lost node"
+    )
 }
 
 fn by_node(reports: Vec<SurvivorReport>) -> anyhow::Result<Reports> {
@@ -152,7 +206,8 @@ fn by_node(reports: Vec<SurvivorReport>) -> anyhow::Result<Reports> {
         );
         ensure!(
             by_node.insert(node, report).is_none(),
-            "there are two reports of node {node}; pass only the newer one"
+            "there are two reports of node {node}; pass only that of the data directory which has served clients \
+             last, and keep the other directory stopped"
         );
     }
     Ok(by_node)
@@ -170,12 +225,16 @@ fn continue_attempts(reports: &Reports) -> PendingRecovery {
     for report in reports.values() {
         merged.survivors.insert(report.node);
         merged.earlier_ids.extend(cluster_ids(report));
+        merged.duplicated_nodes.extend(&report.duplicated_nodes);
         if let Some(earlier) = &report.recovery {
+            merged.duplicated_nodes.extend(&earlier.duplicated_nodes);
             merged.lost_nodes.extend(&earlier.lost_nodes);
             merged.recovered_groups.extend(&earlier.recovered_groups);
             merged.versions.extend(&earlier.versions);
         }
     }
+
+    merged.duplicated_nodes.retain(|node| reports.contains_key(node));
     merged
 }
 
@@ -222,11 +281,11 @@ fn most_advanced(reports: &Reports, group: GroupId) -> Option<(NodeId, &ReplicaR
     replicas(reports, group).max_by_key(|(node, replica)| (replica.last, Reverse(*node)))
 }
 
-/// Returns whether a survivor can win an election. Each replica is tried as the candidate, because the
-/// replicas know different voters during a membership change.
-fn has_quorum(reports: &Reports, group: GroupId) -> bool {
+/// Returns whether a survivor can win an election without the duplicated nodes. Each replica is tried as the
+/// candidate, because the replicas know different voters during a membership change.
+fn has_quorum(reports: &Reports, group: GroupId, duplicated_nodes: &BTreeSet<NodeId>) -> bool {
     replicas(reports, group).any(|(node, candidate)| {
-        let supporters = supporters(reports, group, candidate);
+        let supporters = &supporters(reports, group, candidate) - duplicated_nodes;
         supporters.contains(&node)
             && candidate
                 .voters
@@ -345,8 +404,6 @@ fn in_doubt(reports: &Reports, states: &OpenStates, recovered: &BTreeSet<GroupId
 
 #[cfg(test)]
 mod tests {
-    use quorate_group::LogFloor;
-
     use super::*;
     use crate::recovery::settlement::OpenState;
 
@@ -373,7 +430,7 @@ mod tests {
             ..Default::default()
         };
         let reports = by_node((1..).zip(survivors).map(report).collect()).unwrap();
-        (!has_quorum(&reports, 1)).then(|| plan_group(&reports, 1, &SlotSet::none()).source)
+        (!has_quorum(&reports, 1, &BTreeSet::new())).then(|| plan_group(&reports, 1, &SlotSet::none()).source)
     }
 
     #[test]
@@ -417,6 +474,46 @@ mod tests {
         // The intact group keeps slots 50 to 99, which the outdated replica also claims.
         assert_eq!(plan.recovered_groups[&2].rolled_back_slots, [(100, 199)]);
         assert_eq!(plan.unowned_slots, [(200, 16383)]);
+    }
+
+    /// Plans for three survivors whose logs of group 0 end at these indexes. Only node 3 knows of the
+    /// duplicated nodes. Group 1 has lost its quorum in any case.
+    fn plan_with(duplicated_nodes: &[NodeId], ends: [u64; 3]) -> RecoveryPlan {
+        let mut reports = Vec::new();
+        for (node, end) in (1..).zip(ends) {
+            reports.push(SurvivorReport {
+                node,
+                replicas: [(0, replica(1, end, &[&[1, 2, 3]])), (1, replica(1, 5, &[&[3, 4, 5]]))].into(),
+                cluster: Some(ClusterReport {
+                    peers: (1..=3).map(|node| (node, String::new())).collect(),
+                    ..ClusterReport::default()
+                }),
+                ..SurvivorReport::default()
+            });
+        }
+
+        reports[2].duplicated_nodes.extend(duplicated_nodes);
+        RecoveryPlan::new(reports, &[4, 5].into()).unwrap()
+    }
+
+    #[test]
+    fn duplicated_node_supplies_its_log_but_counts_towards_no_quorum() {
+        let plan = plan_with(&[1, 2], [7, 9, 8]);
+        let GroupPlan { source, voters, .. } = &plan.recovered_groups[&0];
+        assert_eq!((*source, voters), (2, &[1, 2, 3].into()));
+
+        // Nodes 1 and 3 are a majority of the old voters, so node 1 must vote only for the source's new entry.
+        assert_eq!(plan.floors(1), [(0, LogFloor { term: 2, node: 2, index: 10 })].into());
+        assert!(plan.floors(2).is_empty() && plan.floors(3).is_empty());
+    }
+
+    #[test]
+    fn duplicated_node_elects_no_lagging_replica_of_an_intact_group() {
+        // Node 2 may have committed its last two entries with the other directory of node 1.
+        let plan = plan_with(&[1], [7, 9, 7]);
+
+        assert_eq!(plan.intact_groups, [0]);
+        assert_eq!(plan.floors(1), [(0, LogFloor { term: 1, node: 1, index: 9 })].into());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use quorate_group::LogFloor;
 use quorate_node::catalog::store::metadata_in;
 use quorate_node::metadata::META_GROUP;
+use quorate_node::storage::identity::OwnAddress;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId};
@@ -28,6 +29,10 @@ pub struct SurvivorReport {
     /// This report's random part of the recovered cluster's id.
     pub(super) nonce: u128,
     pub(super) cluster_id: String,
+    /// The peer address at which this data directory has run last, if it has listened for peers.
+    pub(super) address: Option<String>,
+    /// The nodes that are known to have two data directories, which may include this one.
+    pub(super) duplicated_nodes: BTreeSet<NodeId>,
     /// An earlier attempt at a recovery that has not finished.
     pub(super) recovery: Option<PendingRecovery>,
     /// The highest term that the node has seen in each group, including those that it has left.
@@ -76,7 +81,15 @@ impl OfflineNode {
     /// # Errors
     /// If the disk fails, or a replica cannot apply its log.
     pub async fn report(&self) -> anyhow::Result<SurvivorReport> {
+        let mut duplicated_nodes: BTreeSet<NodeId> = self.identity.duplicated.keys().copied().collect();
+        if self.identity.original.is_some() {
+            duplicated_nodes.insert(self.identity.node);
+        }
+
+        let OwnAddress { recorded, pending } = self.identity.address.clone();
         let mut report = SurvivorReport {
+            address: pending.or(recorded),
+            duplicated_nodes,
             node: self.identity.node,
             nonce: random::bits128(),
             cluster_id: self.cluster_id().to_owned(),

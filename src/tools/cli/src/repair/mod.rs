@@ -29,10 +29,10 @@ pub(crate) struct RepairArgs {
     report: Option<PathBuf>,
     /// Recover the groups that have lost their quorum, given the reports of all surviving nodes. Run this on
     /// each of them
-    #[arg(long, group = "action", value_name = "REPORT", num_args = 1.., requires = "lost_nodes")]
+    #[arg(long, group = "action", value_name = "REPORT", num_args = 1..)]
     recover: Vec<PathBuf>,
-    /// The nodes that can never start again, separated by commas
-    #[arg(long, value_name = "IDS", value_delimiter = ',', requires = "recover")]
+    /// The nodes that can never start again, separated by commas. Omit it if every node has a report
+    #[arg(long, value_name = "IDS", value_delimiter = ',', num_args = 0.., requires = "recover")]
     lost_nodes: Vec<NodeId>,
     /// Apply a group's log in memory and print each command first, to find the one that stops the node.
     /// Changes nothing
@@ -107,8 +107,8 @@ async fn replace_original(args: &RepairArgs, mut output: Output) -> Result<(), F
     let was_copy = node.original().is_some();
     let replaced = node.original().map_or(Ok(()), |original| {
         let plan = format!(
-            "This copy takes the place of the node that was running {original}, which must never run \
-             again. The copy lacks the writes that the original has acknowledged since, so the cluster can \
+            "This directory takes the place of the node that was running {original}, which must never run \
+             again. It lacks the writes that only the other directory has acknowledged, so the cluster can \
              lose them."
         );
         confirm_unless(args.yes, &plan)?;

@@ -13,6 +13,7 @@ use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
+use quorate_primitives::NodeId;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::SlotSpan;
@@ -44,12 +45,7 @@ pub(super) async fn recover(args: &RepairArgs, mut output: Output) -> Result<(),
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     node.check_plan(&plan).await.map_err(failed)?;
     output.result(&render(&plan, wall_ms()), &json!(plan))?;
-    let warning = format!(
-        "Continue only if you have copied the data directories, and if {} can never start again. The recovered cluster \
-         refuses lost nodes, but they are still a majority of their old groups, and could accept writes.",
-        named("node", &args.lost_nodes)
-    );
-    confirm_unless(args.yes, &warning)?;
+    confirm_unless(args.yes, &warning(&plan, &args.lost_nodes))?;
     let applied = node.apply_plan(&plan).await;
     node.close().await.and(applied).map_err(failed)?;
     let text = format!(
@@ -58,6 +54,29 @@ pub(super) async fn recover(args: &RepairArgs, mut output: Output) -> Result<(),
         named("node", &plan.survivors())
     );
     Ok(output.result(&text, &json!({ "cluster_id": plan.cluster_id, "message": text }))?)
+}
+
+/// Returns what the operator must have ensured before the plan is applied.
+fn warning(plan: &RecoveryPlan, lost_nodes: &[NodeId]) -> String {
+    let mut excluded = Vec::new();
+    if !lost_nodes.is_empty() {
+        excluded.push(named("node", lost_nodes));
+    }
+    if !plan.duplicated_nodes.is_empty() {
+        excluded.push(format!(
+            "the other directory of {}",
+            named("node", &Vec::from_iter(&plan.duplicated_nodes))
+        ));
+    }
+
+    if excluded.is_empty() {
+        return "Continue only if you have copied the data directories.".to_owned();
+    }
+    format!(
+        "Continue only if you have copied the data directories, and if {} can never start again. The recovered cluster \
+         refuses them, but they may still be a majority of their old groups, and could accept writes.",
+        excluded.join(" and ")
+    )
 }
 
 fn write_report(report: &SurvivorReport, file: &Path) -> anyhow::Result<()> {
@@ -70,6 +89,11 @@ fn read_report(file: &Path) -> anyhow::Result<SurvivorReport> {
 
 fn render(plan: &RecoveryPlan, now_ms: UnixTime) -> String {
     let mut lines = Vec::new();
+    for node in &plan.duplicated_nodes {
+        lines.push(format!(
+            "Node {node} had two data directories, so it supplies its log, but counts towards no quorum."
+        ));
+    }
     if !plan.intact_groups.is_empty() {
         lines.push(format!("The survivors have a quorum in {}.", named("group", &plan.intact_groups)));
     }
