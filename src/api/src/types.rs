@@ -422,6 +422,9 @@ pub struct NodeView {
     pub state: NodeState,
     /// The node's software version; empty if it is unreachable.
     pub version: String,
+    /// The version of the node's protocol towards other nodes. For an unreachable node, it is known only if
+    /// it is the reason why the responding node is refused.
+    pub protocol_version: Option<u16>,
     /// The number of groups that the node leads.
     pub leads: Option<u32>,
     /// The number of replicas on the node.
@@ -461,7 +464,8 @@ pub struct NodeView {
     /// none.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub certificate_expires_ms: Option<UnixTime>,
-    /// Why the node has refused changed TLS files, or why peers would refuse its certificate.
+    /// Why the node has refused changed TLS files, or why peers would refuse its certificate. For an
+    /// unreachable node, why it and the responding node refuse each other's certificates.
     pub certificate_problems: Vec<String>,
     /// If two processes have run as this node at once, their peer addresses. The cluster then refuses both,
     /// and the node must be replaced. Otherwise empty.

@@ -1,6 +1,9 @@
 //! Real processes whose settings were copied from another node or cluster, or changed on only one node.
 
+use std::fs;
+
 use quorate_transport::tls::ca::CertificatePurpose;
+use rustix::process::Signal;
 
 use crate::support::machine::{Machine, PRODUCTION, STAGING};
 use crate::support::{Certs, Client, eventually, today};
@@ -127,4 +130,40 @@ async fn dead_member_is_no_destination_for_replicas() {
 
     // The dead member itself can be drained, because three nodes remain.
     client.put("/v1/cluster/nodes/4", r#"{"drained": true}"#).await.json(200);
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn log_and_doctor_name_the_ca_of_a_node_whose_files_have_all_changed() {
+    let machine = Machine::new();
+    let [old, new] = [Certs::new(), Certs::new()];
+    let mounted = |id: usize, file: &str| machine.directory.path().join(format!("{id}-{file}"));
+    let files = [("cert", "node.pem"), ("key", "node.key"), ("ca", "ca.pem")];
+    let mount = |id: usize, certs: &Certs| {
+        certs.issue_for("node", &[machine.ip.to_string()], CertificatePurpose::Node, today());
+        for (_, file) in files {
+            fs::copy(certs.file(file), mounted(id, file)).unwrap();
+        }
+    };
+    let nodes = [1, 2, 3].map(|id| {
+        mount(id, &old);
+        let [cert, key, ca] =
+            files.map(|(flag, file)| format!("--peer-tls-{flag}={}", mounted(id, file).display()));
+        machine.spawn_with("cluster", id, PRODUCTION[id - 1], &PRODUCTION, &[EXPECT_THREE, &cert, &key, &ca])
+    });
+    for node in &nodes {
+        node.ready().await;
+    }
+
+    mount(3, &new);
+    nodes[2].signal(Signal::HUP);
+
+    nodes[0].doctor_reports("node 3: it and node 1 have certificates from different CAs").await;
+    let (_, report) = nodes[0].run(&["doctor"]);
+    assert!(report.contains("both the old and the new CA") && !report.contains("start the node"), "{report}");
+    nodes[2].doctor_reports("node 1: it and node 3 have certificates from different CAs").await;
+    for node in [&nodes[0], &nodes[2]] {
+        assert!(node.logs("a peer is incompatible; `quorate doctor` names the remedy").await);
+        assert!(node.log().contains("certificates from different CAs"));
+    }
 }

@@ -22,12 +22,13 @@ use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::UnixTime;
+use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_telemetry::metrics::Scrape;
 use quorate_transport::limits::ROUND_TRIP_SLOW_MS;
 use quorate_transport::peer::Evidence;
-use quorate_transport::peer::{Health, PeerLink, PeerState, Route};
+use quorate_transport::peer::{Health, Incompatibility, PeerLink, PeerState, Route};
 use quorate_transport::tls::Security;
 use tokio::time::{Instant, sleep};
 
@@ -79,6 +80,7 @@ impl Status {
             zone: self.me.zone.clone(),
             state: if self.storage.is_draining() { NodeState::Stopping } else { NodeState::Active },
             version: quorate_node::VERSION.into(),
+            protocol_version: Some(PROTOCOL_VERSION),
             leads: Some(led.count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
@@ -259,9 +261,8 @@ impl Status {
     }
 
     async fn view_of(&self, node: NodeId, record: &NodeRecord) -> NodeView {
-        let down = || NodeView::from_spec(record.spec(node), NodeState::Down);
-        let view: NodeView =
-            self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
+        let view = self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await;
+        let view: NodeView = view.unwrap_or_else(|_| self.view_of_unreachable(node, record));
         // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
         // have published its new ones yet.
         let NodeSpec { http, peer, zone, .. } = record.spec(node);
@@ -274,6 +275,20 @@ impl Status {
         let duplicate_addresses = duplicate_addresses.map(Vec::from).unwrap_or_default();
         let seen = transport.health(node).map(seen);
         NodeView { http, peer, zone, state, duplicate_addresses, seen, ..view }
+    }
+
+    /// Describes a node that does not respond, with what the attempts to connect to it have revealed.
+    fn view_of_unreachable(&self, node: NodeId, record: &NodeRecord) -> NodeView {
+        let mut view = NodeView::from_spec(record.spec(node), NodeState::Down);
+        match self.storage.transport.incompatibility(node) {
+            Some(Incompatibility::Version(theirs)) => view.protocol_version = Some(theirs),
+            Some(Incompatibility::Ca) => view.certificate_problems.push(format!(
+                "it and node {} have certificates from different CAs, and a CA file lacks the other's",
+                self.storage.id
+            )),
+            None => {}
+        }
+        view
     }
 
     /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
@@ -554,6 +569,14 @@ impl Status {
             leaders.ok = false;
             leaders.detail = "no leader of a data group is reachable and can commit".to_owned();
         }
+        if !leaders.ok {
+            for node in self.storage.peers().into_keys() {
+                if let Some(cause) = self.storage.transport.incompatibility(node) {
+                    leaders.detail += &format!("; node {node} is incompatible: {cause}");
+                }
+            }
+        }
+
         let caught_up = check_groups("caught-up", &|group| group.status().caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);

@@ -110,7 +110,7 @@ fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("nodes");
     let nodes = &cluster.nodes;
     let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
-    for NodeView { id, http, peer, duplicate_addresses, .. } in
+    for NodeView { id, http, peer, duplicate_addresses, protocol_version, certificate_problems, .. } in
         nodes.iter().filter(|node| !is_reachable(node))
     {
         if !duplicate_addresses.is_empty() {
@@ -124,6 +124,14 @@ fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
                 needing_quorum(cluster, &replace)
             );
             check.problem(detail, hint);
+            continue;
+        }
+
+        // The node runs, so the usual advice to start it would mislead.
+        if protocol_version.is_some() || !certificate_problems.is_empty() {
+            let other_check = if protocol_version.is_some() { "versions" } else { "tls" };
+            let detail = format!("node {id} ({http}) runs, but cannot communicate with the others; {up}");
+            check.problem(detail, format!("follow the hint of the check `{other_check}`"));
             continue;
         }
 
@@ -510,17 +518,33 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("versions");
     let nodes = &cluster.nodes;
     let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
-    let named = all.into_iter().collect::<Vec<_>>();
-    if named.len() > 1 {
+    let releases = all.into_iter().collect::<Vec<_>>();
+
+    let mut protocols: BTreeMap<u16, Vec<NodeId>> = BTreeMap::new();
+    for node in nodes {
+        if let Some(version) = node.protocol_version {
+            protocols.entry(version).or_default().push(node.id);
+        }
+    }
+    let describe = |(version, nodes): (&u16, &Vec<NodeId>)| format!("{version} on {}", named("node", nodes));
+    let by_protocol = protocols.iter().map(describe).collect::<Vec<_>>().join(" and ");
+
+    if nodes.iter().any(|node| node.state == NodeState::Down && node.protocol_version.is_some()) {
+        let hint = "only neighbouring protocol versions can communicate; run the previous binary on the upgraded \
+            nodes, and upgrade one release at a time (docs/operations/rolling-upgrades.md)";
+        check.problem(format!("the nodes have incompatible protocol versions: {by_protocol}"), hint);
+    } else if releases.len() > 1 || protocols.len() > 1 {
         let running: Vec<NodeId> = nodes.iter().filter(is_reachable).map(|node| node.id).collect();
         let hint = needing_stop(
             cluster,
             &running,
             "finish the rolling upgrade: restart one node at a time, and wait until it is ready",
         );
-        check.problem(format!("the nodes run different versions: {}", named.join(" and ")), hint);
+        let versions =
+            if releases.len() > 1 { releases.join(" and ") } else { format!("protocol {by_protocol}") };
+        check.problem(format!("the nodes run different versions: {versions}"), hint);
     }
-    check.or_passed(format!("all nodes run {}", named.join(", ")))
+    check.or_passed(format!("all nodes run {}", releases.join(", ")))
 }
 
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
@@ -544,8 +568,12 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
     let mut check = Check::new("tls");
     for node in nodes {
         for problem in &node.certificate_problems {
-            let hint = "correct the certificate, key or CA file before the node restarts; it reloads them \
-                 automatically";
+            let hint = if is_reachable(&node) {
+                "correct the certificate, key or CA file before the node restarts; it reloads them automatically"
+            } else {
+                "put both the old and the new CA into the CA file of every node, and remove the old one only once \
+                 no certificate needs it; see \"Certificate rotation\" in docs/operations/security.md"
+            };
             check.problem(format!("node {}: {problem}", node.id), hint);
         }
     }

@@ -257,6 +257,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
             "leads": null, "replicas": null, "memory_bytes": null, "memory_max_bytes": null, "evicts": false,
             "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
             "certificate_expires_ms": null, "seen": null, "diverged": [], "duplicate_addresses": [],
+            "protocol_version": null,
             "idempotency_used_percent": null, "leaderless": [], "impaired_links": [],
             "certificate_problems": [], "full_quotas": [],
         });
