@@ -7,6 +7,7 @@ No request can bring back a session that another has destroyed, because every wr
 
 import contextlib
 import hashlib
+from collections.abc import Iterator
 from typing import Any
 
 from django.conf import settings
@@ -55,12 +56,23 @@ class SessionStore(SessionBase):
         return {}
 
     def create(self) -> None:
-        while True:
-            self._session_key = self._get_new_session_key()
-            with contextlib.suppress(CreateError):
-                self.save(must_create=True)
-                self.modified = True
-                return
+        with self._restoring_id_on_error():
+            while True:
+                self._session_key = self._get_new_session_key()
+                with contextlib.suppress(CreateError):
+                    self.save(must_create=True)
+                    self.modified = True
+                    return
+
+    @contextlib.contextmanager
+    def _restoring_id_on_error(self) -> Iterator[None]:
+        """A view may catch the error of a change of id. The middleware must then save the session under its old id."""
+        old_id = self.session_key
+        try:
+            yield
+        except BaseException:
+            self._session_key = old_id
+            raise
 
     def save(self, must_create: bool = False) -> None:
         if self.session_key is None:
@@ -90,12 +102,21 @@ class SessionStore(SessionBase):
     def cycle_key(self) -> None:
         """Gives the session a new id. It starts empty if another request has destroyed it since it was loaded.
 
-        Django's implementation copies the data regardless, which would undo a logout.
+        Django's implementation copies the data regardless, which would undo a logout. Another request's `cycle_key`
+        has the same effect as a logout here, because both only delete the old key.
         """
         self._get_session()
-        if self.session_key and not self._client.delete(self._key(self.session_key)):
+        old_id = self.session_key
+
+        # The copy is stored first, so that a failure to store it does not log the user out.
+        with self._restoring_id_on_error():
+            self.create()
+            was_destroyed = old_id is not None and not self._client.delete(self._key(old_id))
+
+        # No browser has the new id yet, so no other request can have used the copy.
+        if was_destroyed:
             self.clear()
-        self.create()
+            self.save()
 
     acycle_key = _in_thread("cycle_key")
 

@@ -320,6 +320,29 @@ class SessionTests(SimpleTestCase):
             session.save()
             self.assertEqual(SessionStore(session.session_key).load(), {})
 
+    def test_failed_change_of_id_keeps_the_session(self):
+        for method, failing_call in [("cycle_key", "set"), ("cycle_key", "delete"), ("create", "set")]:
+            with self.subTest(method=method, failing_call=failing_call):
+                session = logged_in()
+                session_id = session.session_key
+                with mock.patch.object(quorate.Client, failing_call, side_effect=OSError), self.assertRaises(OSError):
+                    getattr(session, method)()
+
+                self.assertEqual(SessionStore(session_id).load(), {"user": "ann"})
+                self.assertEqual(session.session_key, session_id)
+
+    def test_logout_during_a_change_of_id_is_not_undone(self):
+        session = logged_in()
+        other_request = SessionStore(session.session_key)
+
+        def create_and_log_out():
+            SessionStore.create(session)
+            other_request.flush()
+
+        with mock.patch.object(session, "create", create_and_log_out):
+            session.cycle_key()
+        self.assertEqual([dict(session.items()), SessionStore(session.session_key).load()], [{}, {}])
+
     def test_destroyed_session_cannot_be_saved(self):
         unloaded, expired = SessionStore(logged_in().session_key), logged_in()
         expired.set_expiry(-1)
