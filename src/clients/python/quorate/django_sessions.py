@@ -82,10 +82,11 @@ class SessionStore(SessionBase):
         key = self._key(self.session_key)
         data = self.encode(self._get_session(no_load=must_create))
 
-        # A session whose expiry time has passed is not stored.
+        # A session whose expiry time has passed is not stored. Its key may be missing without a logout, because an
+        # earlier save in this request has deleted it.
         if not (ttl := _ttl(self.get_expiry_age())):
-            if not must_create and not self._client.delete(key):
-                raise UpdateError
+            if not must_create:
+                self._client.delete(key)
             return
 
         try:

@@ -4,10 +4,12 @@ Django's asynchronous cache tests cover only the dummy backend, so each cache te
 """
 
 import hashlib
+import itertools
 import os
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from importlib import import_module
 from unittest import mock
 
@@ -344,18 +346,21 @@ class SessionTests(SimpleTestCase):
         self.assertEqual([dict(session.items()), SessionStore(session.session_key).load()], [{}, {}])
 
     def test_destroyed_session_cannot_be_saved(self):
-        unloaded, expired = SessionStore(logged_in().session_key), logged_in()
-        expired.set_expiry(-1)
-        for session in (unloaded, expired):
+        for session in (SessionStore(logged_in().session_key), logged_in()):
             SessionStore(session.session_key).flush()
             with self.assertRaises(UpdateError):
                 session.save()
 
     def test_expiry_in_the_past_ends_the_session(self):
-        session = logged_in()
-        session.set_expiry(-1)
-        session.save()
-        self.assertFalse(session.exists(session.session_key))
+        for expiry, method in itertools.product((-1, timedelta(milliseconds=900)), ("save", "cycle_key")):
+            with self.subTest(expiry=expiry, method=method):
+                session = logged_in()
+                session_id = session.session_key
+                session.set_expiry(expiry)
+                getattr(session, method)()
+
+                session.save()  # The middleware saves the session again after the view.
+                self.assertFalse(session.exists(session_id) or session.exists(session.session_key))
 
     def test_create_does_not_replace_a_session(self):
         with self.assertRaises(CreateError):
