@@ -2,7 +2,9 @@
 # mypy: disable-error-code="import-untyped, import-not-found, misc"
 """A session engine for Django, which uses the client of the QuorateCache that SESSION_CACHE_ALIAS names.
 
-No request can bring back a session that another has destroyed, because every write of a session is conditional.
+No request can bring back a session that another has destroyed: every write of a session is conditional, and the data
+of a destroyed session is not copied to a new id. A logout destroys only the id in its cookie, so it misses a session
+that another request has already given a new id.
 """
 
 import contextlib
@@ -49,13 +51,21 @@ class SessionStore(SessionBase):
 
     def load(self) -> Any:
         # An outage raises, because treating it as a missing session would log the user out.
-        if self.session_key and (entry := self._client.get(self._key(self.session_key))):
+        if self.session_key is None:
+            return {}
+        if entry := self._client.get(self._key(self.session_key)):
             return self.decode(entry.value)
 
+        # The next save creates a new id, which must not get the data that was loaded before a logout.
         self._session_key = None
+        self._session_cache: dict[str, Any] = {}
         return {}
 
     def create(self) -> None:
+        # Django stores the loaded data under the new id, which would undo a logout.
+        if self.session_key and not self.exists(self.session_key):
+            self.clear()
+
         with self._restoring_id_on_error():
             while True:
                 self._session_key = self._get_new_session_key()

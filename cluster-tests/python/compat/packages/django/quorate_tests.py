@@ -314,13 +314,24 @@ class SessionTests(SimpleTestCase):
         self.assertTrue(self.survives_logout_during_save("django.contrib.sessions.backends.cache"))
 
     def test_new_session_id_does_not_undo_a_logout(self):
-        for cycle in (SessionStore.cycle_key, async_to_sync(SessionStore.acycle_key)):
-            session = logged_in()
-            SessionStore(session.session_key).flush()
+        for method in ("cycle_key", "acycle_key", "create", "acreate", "load", "aload"):
+            with self.subTest(method):
+                session = logged_in()
+                SessionStore(session.session_key).flush()
 
-            cycle(session)
-            session.save()
-            self.assertEqual(SessionStore(session.session_key).load(), {})
+                call = getattr(session, method)
+                async_to_sync(call)() if method.startswith("a") else call()
+                session["visits"] = 1
+                session.save()
+                self.assertEqual(SessionStore(session.session_key).load(), {"visits": 1})
+
+    def test_load_and_create_keep_the_data_of_a_live_or_new_session(self):
+        new = SessionStore()
+        new["user"] = "ann"
+        for session in (new, logged_in()):
+            session.load()
+            session.create()
+            self.assertEqual(SessionStore(session.session_key).load(), {"user": "ann"})
 
     def test_failed_change_of_id_keeps_the_session(self):
         for method, failing_call in [("cycle_key", "set"), ("cycle_key", "delete"), ("create", "set")]:
