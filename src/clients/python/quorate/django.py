@@ -72,7 +72,11 @@ def _decode(stored: Any) -> Any:
 
 
 def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Returns an asynchronous method that calls the synchronous method with this name."""
+    """Returns an asynchronous method that calls the synchronous method with this name.
+
+    The call is thread-sensitive, although `get_or_set` can wait for seconds. In the event loop's small pool of threads,
+    one key's waiters would delay other requests, and Django would never close a database connection of `default`.
+    """
 
     async def method(self: object, *args: Any, **kwargs: Any) -> Any:
         return await sync_to_async(getattr(self, name))(*args, **kwargs)

@@ -3,6 +3,7 @@
 Django's asynchronous cache tests cover only the dummy backend, so each cache test here runs with both kinds of method.
 """
 
+import asyncio
 import hashlib
 import itertools
 import os
@@ -13,7 +14,7 @@ from datetime import timedelta
 from importlib import import_module
 from unittest import mock
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, UpdateError
 from django.core.cache import CacheKeyWarning, cache, caches
@@ -267,6 +268,16 @@ class CacheTests(SimpleTestCase):
 class AsyncCacheTests(CacheTests):
     def call(self, method, *arguments, using=cache, **options):
         return async_to_sync(getattr(using, f"a{method}"))(*arguments, **options)
+
+    def test_get_or_set_uses_the_thread_of_its_request(self):
+        """That thread has the request's database connections, and a wait in it delays no other request."""
+
+        async def request():
+            async with ThreadSensitiveContext():  # Django's ASGI handler does this for each request.
+                thread = await sync_to_async(threading.get_ident)()
+                self.assertEqual(await cache.aget_or_set(self.key, threading.get_ident), thread)
+
+        asyncio.run(request())
 
 
 def logged_in(store=SessionStore):
