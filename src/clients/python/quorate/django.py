@@ -95,6 +95,7 @@ class QuorateCache(BaseCache):
         options = dict(params.get("OPTIONS", {}))
         self._prefix = _checked_prefix("prefix", options.pop("prefix", "django:cache:"))
         self._session_prefix = _checked_prefix("session_prefix", options.pop("session_prefix", "django:session:"))
+        self._namespace = options.get("namespace", "default")
         self._client = _shared_client(location or DEFAULT_ENDPOINT, options)
 
     def _key(self, key: Any, version: Any) -> str:

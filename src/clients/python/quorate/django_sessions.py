@@ -21,6 +21,18 @@ from . import Refused
 from .django import QuorateCache, _in_thread, _overlap, _ttl
 
 
+def _check_cache_prefixes(namespace: str, session_prefix: str) -> None:
+    """Refuses every cache whose keys could be sessions. Different endpoints may belong to the same cluster."""
+    for alias in caches:
+        cache = caches[alias]
+        shares_namespace = isinstance(cache, QuorateCache) and cache._namespace == namespace
+        if shares_namespace and _overlap(cache._prefix, session_prefix):
+            raise ImproperlyConfigured(
+                f"invalid prefix {cache._prefix!r} of the cache {alias!r} with session_prefix {session_prefix!r}: "
+                "neither may begin with the other, so that the cache cannot change or clear sessions"
+            )
+
+
 class SessionStore(SessionBase):
     _session_key: str | None
 
@@ -33,11 +45,7 @@ class SessionStore(SessionBase):
                 f"invalid SESSION_CACHE_ALIAS {settings.SESSION_CACHE_ALIAS!r}: its backend is {type(cache).__name__}; "
                 "name a cache whose backend is quorate.django.QuorateCache"
             )
-        if _overlap(cache._prefix, cache._session_prefix):
-            raise ImproperlyConfigured(
-                f"invalid prefix {cache._prefix!r} with session_prefix {cache._session_prefix!r}: "
-                "neither may begin with the other, so that the cache cannot change or clear sessions"
-            )
+        _check_cache_prefixes(cache._namespace, cache._session_prefix)
 
         self._client = cache._client
         self._prefix = cache._session_prefix

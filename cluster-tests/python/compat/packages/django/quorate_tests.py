@@ -405,3 +405,12 @@ class SessionTests(SimpleTestCase):
         for message, configured in unsuitable.items():
             with override_settings(CACHES={"default": configured}):
                 self.assertRaisesMessage(ImproperlyConfigured, message, SessionStore)
+
+    def test_other_cache_that_could_clear_the_sessions_is_refused(self):
+        with override_settings(CACHES={"default": DEFAULT, "pages": configuration(prefix="django:")}):
+            self.assertRaisesMessage(ImproperlyConfigured, "'django:' of the cache 'pages'", SessionStore)
+
+        local = {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
+        for harmless in (configuration(prefix="django:", namespace="pages"), local):
+            with override_settings(CACHES={"default": DEFAULT, "pages": harmless}):
+                SessionStore()
