@@ -100,7 +100,9 @@ describe("KeyvStore", () => {
         assert.equal(await hoursLeft(prefix), hours);
       }
 
-      await assert.rejects(set(NaN), /invalid ttlMs NaN/);
+      await set(NaN);
+      assert.equal(await hoursLeft(prefix), null);
+
       await set(-1);
       assert.deepEqual(await keysWith(prefix), []);
     });

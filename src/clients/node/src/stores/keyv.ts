@@ -112,9 +112,9 @@ export class KeyvStore extends EventEmitter {
   }
 }
 
-/** For Keyv, a TTL of 0 and one that is not a number mean that there is none. */
+/** For Keyv, a TTL of 0, `NaN` and a value of another type all mean that there is none. */
 function ttlMsOf(ttl: number | undefined): number | undefined {
-  return typeof ttl === "number" && ttl !== 0 ? roundedTtlMs(ttl) : undefined;
+  return typeof ttl === "number" && ttl !== 0 && !Number.isNaN(ttl) ? roundedTtlMs(ttl) : undefined;
 }
 
 function hasElapsed(ttlMs: number | undefined): boolean {
