@@ -49,9 +49,9 @@ async fn node_starts_without_any_free_space_and_serves_reads() {
     let volume = Volume::mount(machine.directory.path().join("node"));
     let nodes = machine.start_all("node", &PRODUCTION[..1]).await;
     assert_eq!(Client::new(nodes[0].http).put(KEY, VALUE).await.status, 201);
-    assert!(nodes[0].run(&["group", "snapshot", "1"]).0);
 
-    // The second ballast takes the space that the node has freed when it stopped.
+    // The node has no snapshot, because opening one frees some space. The second ballast takes what the node
+    // may have freed when it stopped.
     let ballasts = ["first", "second"].map(|name| volume.0.join(name));
     fill(&ballasts[0]);
     nodes[0].stop().await;
