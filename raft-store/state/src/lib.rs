@@ -23,6 +23,8 @@ pub mod hyperloglog;
 mod key_hash;
 pub mod map;
 pub mod rdb;
+#[cfg(test)]
+mod recording;
 mod rejection;
 pub mod reply_budget;
 pub mod snapshot;

@@ -212,6 +212,12 @@ impl CollectionCommand {
         None
     }
 
+    /// Returns the rows of all tables.
+    #[cfg(test)]
+    pub(crate) fn all() -> impl Iterator<Item = &'static Self> {
+        FAMILIES.into_iter().flatten()
+    }
+
     /// Returns the collection type that the command operates on.
     pub fn kind(&self) -> CollectionKind {
         match self.handler {

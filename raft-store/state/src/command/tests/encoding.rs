@@ -1,4 +1,5 @@
-//! Encoding tests for commands, batches and replies: stable formats, round trips and malformed input.
+//! Encoding tests for commands, batches and replies: round trips and malformed input. The module `recording`
+//! detects changes of the formats.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -9,7 +10,7 @@ use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::Serialize;
 
 use super::*;
-use crate::map::{Entry, JITTER_PERCENT_MAX, Revision, SlotSet, lookup, put_lookup};
+use crate::map::{JITTER_PERCENT_MAX, SlotSet, lookup, put_lookup};
 
 #[test]
 fn batch_is_full_by_count_or_bytes() {
@@ -23,153 +24,6 @@ fn batch_is_full_by_count_or_bytes() {
     assert!(builder.is_empty() && !builder.is_full(), "finish resets the builder");
     builder.push(&set(&"x".repeat(BATCH_BYTES_TARGET)));
     assert!(builder.is_full());
-}
-
-#[test]
-fn batch_encoding_is_stable() {
-    let entry = arbitrary::packed(2, 3, &[delete(Condition::Version(4))]);
-    let expected: &[u8] = &[
-        1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
-        2, 3, 0, 0, b'k', 3, 4, // delete, key with its namespace, condition
-    ];
-    assert_eq!(&entry.as_bytes()[..], expected);
-    assert_eq!(
-        (entry.time_ms(), entry.wall_ms(), entry.len()),
-        (GroupTime::from_ms(2), UnixTime::from_ms(3), 1)
-    );
-}
-
-/// Logs outlive the binary that wrote them, so changing these bytes requires a new format version.
-#[test]
-fn command_encoding_is_stable() {
-    let media = Content::Media(Bytes::from_static(b"a/b"));
-    let cases: [(Command, &[u8]); 6] = [
-        (
-            set_full("v", media, Expiry::AfterMs(300), Condition::Absent),
-            b"\x01\x03\0\0k\x03\x03a/b\x02\xac\x02\x01\x01v",
-        ),
-        (set("v"), b"\x01\x03\0\0k\0\x01\0\x01v"),
-        (touch(5, Condition::Present), b"\x03\x03\0\0k\x05\x02"),
-        (persist(Condition::None), b"\x04\x03\0\0k\0"),
-        (incr(-1, Some(2)), b"\x05\x03\0\0k\x01\x01\x04\0\0"),
-        (append(b"ab", Content::Text), b"\x06\x03\0\0k\0\x80\x80\x80\x80\x80\x20\x02\x02ab"),
-    ];
-    for (command, bytes) in cases {
-        assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
-    }
-    let slots = [0u16, 9].into_iter().collect();
-    let assign = encode_commands(&[Command::AssignSlots(AssignSlots { epoch: 6, slots })]);
-    assert_eq!(&assign[..], b"\x07\x06\x01\x81\x04");
-}
-
-#[test]
-fn redis_command_encoding_is_stable() {
-    let j = || Key::new(7, b"j").unwrap();
-    let value = || Bytes::from_static(b"ab");
-    let cases: [(Command, &[u8]); 11] = [
-        (
-            Command::Txn(Txn::new(
-                vec![(k(), Condition::AbsentSince(Revision(5))), (j(), Condition::Version(2))],
-                vec![Command::Get(Get::full(j())), delete(Condition::None)],
-            )),
-            b"\x12\x02\x03\0\0k\x04\x05\x03\0\x07j\x03\x02\0\0\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
-        ),
-        (Command::Get(Get::full(k())), b"\x1c\x03\0\0k\0"),
-        (expire(0, ExpireCondition::Always), b"\x0a\x03\0\0k\0\0"),
-        (expire(300, ExpireCondition::Sooner), b"\x0a\x03\0\0k\xac\x02\x04"),
-        (
-            Command::SetRange(SetRange { key: k(), offset: 300, value: value(), len_max: 5 }),
-            b"\x0b\x03\0\0k\xac\x02\x05\x02ab",
-        ),
-        (
-            Command::SetBit(SetBit { key: k(), offset: 300, bit: true, len_max: 5 }),
-            b"\x0c\x03\0\0k\xac\x02\x01\x05",
-        ),
-        (Command::IncrFloat(IncrFloat { key: k(), by: value() }), b"\x0d\x03\0\0k\x02ab"),
-        (Command::Rename(Rename { from: k(), to: j(), if_absent: true }), b"\x0e\x03\0\0k\x03\0\x07j\x01"),
-        (Command::Copy(Copy { from: k(), to: j(), replace: false }), b"\x0f\x03\0\0k\x03\0\x07j\0"),
-        (Command::Flush(Flush::all_slots(Some(300))), b"\x21\x01\xac\x02\0"),
-        (Command::Flush(Flush::all_slots(None)), b"\x21\0\0"),
-    ];
-    for (command, bytes) in cases {
-        assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
-        assert_eq!(decode_commands(Bytes::from_static(bytes), 1), Ok(vec![command]));
-    }
-    let rules = [
-        ExpireCondition::Always,
-        ExpireCondition::WithoutExpiryTime,
-        ExpireCondition::WithExpiryTime,
-        ExpireCondition::Later,
-        ExpireCondition::Sooner,
-    ];
-    for (rule, number) in rules.into_iter().zip(0..) {
-        // The condition follows the tag (1 byte), the key (4 bytes) and the TTL (1 byte).
-        assert_eq!(encode_commands(&[expire(5, rule)])[6], number, "{rule:?}");
-    }
-}
-
-#[test]
-fn cross_group_commit_encoding_is_stable() {
-    let id = TxnId(1 << 64 | 2);
-    let j = Key::new(7, b"j").unwrap();
-    let txn = || Txn::new(vec![(k(), Condition::Absent)], vec![Command::Get(Get::full(j.clone()))]);
-    let cases: [(Command, &[u8]); 5] = [
-        (
-            Command::Prepare(Prepare { id, participants: vec![1, 5], start_ms: GroupTime::from_ms(4), is_pipeline: false, txn: txn() }),
-            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x02\x01\x05\x04\0\x01\x03\0\0k\x01\0\0\x01\x1c\x03\0\x07j\0",
-        ),
-        (
-            Command::Finish(Finish { id, commits: true }),
-            b"\x14\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x01",
-        ),
-        (Command::Resolve(Resolve { id }), b"\x16\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
-        (Command::Abort(Abort { id }), b"\x7c\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
-        (Command::Forget(Forget { ids: vec![id] }), b"\x17\x01\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
-    ];
-    for (command, bytes) in cases {
-        assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
-        assert_eq!(decode_commands(Bytes::from_static(bytes), 1), Ok(vec![command]));
-    }
-}
-
-fn expire(ttl_ms: u64, only: ExpireCondition) -> Command {
-    Command::Expire(Expire { key: k(), ttl_ms, only })
-}
-
-/// Nodes of two versions exchange replies during a rolling upgrade.
-#[test]
-fn reply_encoding_is_stable() {
-    let found = Entry {
-        value: "v".into(),
-        len: 1,
-        content: Content::Text,
-        version: 1,
-        expiry_time: Some(GroupTime::from_ms(2)),
-        created_ms: GroupTime::from_ms(3),
-        modified_ms: GroupTime::from_ms(4),
-    };
-    let cases: [(Reply, &[u8]); 11] = [
-        (Reply::Done, b"\x02"),
-        (Reply::Rejected(Rejection::NotOwner), b"\x03\x06"),
-        (Reply::Rejected(Rejection::ConditionNotMet), b"\x03\x07"),
-        (Reply::Rejected(Rejection::NotAFloat), b"\x03\x08"),
-        (Reply::Many(vec![Reply::Bit(true), Reply::Found(None)]), b"\x04\x02\x06\x01\x05\0"),
-        (
-            Reply::Found(Some(Box::new(found))),
-            b"\x05\x01\x01\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x02\x01\x01v",
-        ),
-        (Reply::Bit(false), b"\x06\0"),
-        (Reply::Length(300), b"\x07\xac\x02"),
-        (Reply::Decided(true), b"\x09\x01"),
-        (Reply::Rejected(Rejection::Locked), b"\x03\x09"),
-        (Reply::Rejected(Rejection::Aborted), b"\x03\x0a"),
-    ];
-    for (expected, bytes) in cases {
-        let mut out = Vec::new();
-        put_reply(&mut out, &expected);
-        assert_eq!(&out[..], bytes, "{expected:?}");
-        assert_eq!(reply(&mut Decoder::new(out.into())), Ok(expected));
-    }
 }
 
 /// Returns whether a command with this tag and these fields is decoded.
