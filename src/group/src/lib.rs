@@ -47,6 +47,8 @@ mod open_replica;
 mod propose;
 mod quotas;
 mod read;
+#[cfg(test)]
+mod recording;
 mod replication;
 mod roles;
 #[cfg(feature = "simulation")]

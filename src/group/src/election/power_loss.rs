@@ -39,20 +39,20 @@ use crate::{metrics_of, wire};
 
 /// A voter's response to a recovering replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct VoterReport {
+pub(crate) struct VoterReport {
     /// Whether the voter is the leader and has committed a synced entry since it received the request.
-    has_synced: bool,
-    is_recovering: bool,
-    last: Option<LogId>,
+    pub(crate) has_synced: bool,
+    pub(crate) is_recovering: bool,
+    pub(crate) last: Option<LogId>,
 }
 
 impl VoterReport {
-    fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.extend([u8::from(self.has_synced), u8::from(self.is_recovering)]);
         put_option(out, self.last.as_ref(), messages::put_log_id);
     }
 
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             has_synced: input.bool()?,
             is_recovering: input.bool()?,

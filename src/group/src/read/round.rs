@@ -23,7 +23,7 @@ use super::{ReadIndexResult, Reads};
 use crate::wire;
 
 /// The term and the node of a replica's vote, for each group of a query.
-type Votes = Vec<Option<(u64, NodeId)>>;
+pub(crate) type Votes = Vec<Option<(u64, NodeId)>>;
 
 /// The read rounds that wait to begin at the same time.
 #[derive(Default)]

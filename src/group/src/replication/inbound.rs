@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use parking_lot::Mutex;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::{NodeId, task};
@@ -78,8 +80,7 @@ impl Inbound {
     ) -> Result<(), DecodeError> {
         match service {
             wire::APPEND => {
-                let (header, mut request) =
-                    wire::decode(body, |input| Ok((input.value()?, messages::append(input)?)))?;
+                let (header, mut request) = wire::decode(body, append_request)?;
                 for entry in &mut request.entries {
                     detach(entry);
                 }
@@ -225,11 +226,8 @@ async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mp
                     if let Some(clock) = clock.filter(|_| !matches!(response, Err(AppendError::HigherVote(_)))) {
                         leadership.applied.clock.follow(&leader, clock);
                     }
-                    responder.send(wire::encode(|out| {
-                        messages::put_append_response(out, &response);
-                        out.push(leadership.applied.awaits_commits().into());
-                        put_u64(out, promised_ms);
-                    }));
+                    let awaits_commits = leadership.applied.awaits_commits();
+                    responder.send(encode_append_response(&response, awaits_commits, promised_ms));
                 }
                 Err(error) => tracing::debug!(%error, "append failed"),
             },
@@ -245,15 +243,35 @@ fn detach(entry: &mut RaftEntry) {
     }
 }
 
+pub(crate) fn append_request(
+    input: &mut Decoder,
+) -> Result<(AppendHeader, AppendEntriesRequest<TypeConfig>), DecodeError> {
+    Ok((input.value()?, messages::append(input)?))
+}
+
+pub(crate) fn encode_append_response(
+    response: &AppendResult<TypeConfig>,
+    awaits_commits: bool,
+    promised_ms: u64,
+) -> Bytes {
+    wire::encode(|out| {
+        messages::put_append_response(out, response);
+        out.push(awaits_commits.into());
+        put_u64(out, promised_ms);
+    })
+}
+
 /// Encodes a vote response. An extra byte signals that a majority may have lost entries.
-fn encode_vote(response: &VoteResponse<TypeConfig>, majority_lost_entries: bool) -> Bytes {
+pub(crate) fn encode_vote(response: &VoteResponse<TypeConfig>, majority_lost_entries: bool) -> Bytes {
     wire::encode(|out| {
         messages::put_vote_response(out, response);
         out.extend(majority_lost_entries.then_some(1));
     })
 }
 
-fn transfer_request(input: &mut Decoder) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
+pub(crate) fn transfer_request(
+    input: &mut Decoder,
+) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let from = messages::vote(input)?;
     let to = input.u64()?;
     Ok(TransferLeaderRequest::new(from, to, input.option(messages::log_id)?))

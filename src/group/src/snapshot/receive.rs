@@ -28,7 +28,7 @@ use crate::limits::{SNAPSHOT_MESSAGES_QUEUED_MAX, SNAPSHOT_RESUME_WITHIN};
 use crate::wire::Offer;
 use crate::{Raft, metrics_of, wire};
 
-enum Message {
+pub(crate) enum Message {
     Begin(Offer),
     Chunk { stream: u32, index: u32, frame: Bytes },
     End { stream: u32, vote: Vote },
@@ -82,7 +82,7 @@ impl SnapshotReceiver {
     }
 }
 
-fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError> {
+pub(crate) fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError> {
     Ok(match service {
         wire::SNAPSHOT_BEGIN => Message::Begin(Offer::read(input)?),
         wire::SNAPSHOT_CHUNK => {
@@ -91,6 +91,14 @@ fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError
             Message::Chunk { stream, index, frame: input.take(input.remaining())? }
         }
         _ => Message::End { stream: input.u32()?, vote: messages::vote(input)? },
+    })
+}
+
+/// Encodes the stream's number, and the chunk with which the sender must continue.
+pub(crate) fn encode_begin_response(stream: u32, next_chunk: u32) -> Bytes {
+    wire::encode(|out| {
+        put_u32(out, stream);
+        put_u32(out, next_chunk);
     })
 }
 
@@ -196,12 +204,7 @@ impl ReceiveWorker {
             "receiving a snapshot"
         );
         self.stream = Some(SnapshotStream { number, offer, content });
-
-        // The response is the stream's number, and the chunk with which the sender must continue.
-        Ok(wire::encode(|out| {
-            put_u32(out, number);
-            put_u32(out, next);
-        }))
+        Ok(encode_begin_response(number, next))
     }
 
     async fn chunk(&mut self, number: u32, index: u32, frame: Bytes) -> anyhow::Result<Bytes> {

@@ -46,18 +46,18 @@ pub struct Occupant {
 }
 
 /// The response to an identity query.
-#[derive(Debug, Clone, Copy)]
-struct ProcessIdentity {
-    node: NodeId,
-    cluster: u128,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ProcessIdentity {
+    pub(super) node: NodeId,
+    pub(super) cluster: u128,
     /// A random number that distinguishes processes with the same node id.
-    process: u64,
+    pub(super) process: u64,
     /// Whether the node has finished starting, and therefore relays connections.
-    is_serving: bool,
+    pub(super) is_serving: bool,
 }
 
 impl ProcessIdentity {
-    fn to_bytes(self) -> Bytes {
+    pub(super) fn to_bytes(self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
@@ -66,7 +66,7 @@ impl ProcessIdentity {
         out.freeze()
     }
 
-    fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
+    pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
         Ok(Self {
             node: body.try_get_u64_le()?,
             cluster: body.try_get_u128_le()?,

@@ -50,6 +50,8 @@ mod options;
 mod peers;
 mod pending_calls;
 mod quarantine;
+#[cfg(test)]
+mod recording;
 mod relay;
 mod renewal;
 mod responder;
