@@ -30,6 +30,8 @@ mod quotas;
 mod rebalance;
 mod reconcile;
 mod reconcile_failures;
+#[cfg(test)]
+mod recording;
 pub mod recovery;
 mod sentinel;
 mod service_level;

@@ -83,7 +83,7 @@ fn base_version(base_versions: &[SavedSlots], slot: Slot) -> u64 {
 }
 
 /// Decodes a page that `view` has encoded.
-pub(super) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
+pub(crate) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
     let (next, keys) = input.value()?;
     Ok(BackupPage { next, keys, records: input.bytes()? })
 }

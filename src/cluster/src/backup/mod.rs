@@ -7,8 +7,8 @@
 //!    only helps the check to pass while clients are writing.
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
-mod checkpoint;
-mod cut;
+pub(crate) mod checkpoint;
+pub(crate) mod cut;
 mod location_test;
 mod schedule;
 

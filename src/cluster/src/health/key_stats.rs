@@ -30,7 +30,7 @@ use crate::limits::{
 
 /// One of a node's most accessed keys: its position (its slot and hash, which identify it on all nodes) as
 /// a number, its accesses and its description.
-type HotKey = (u64, KeyAccesses, ReportedKey);
+pub(crate) type HotKey = (u64, KeyAccesses, ReportedKey);
 
 /// The result of one step of the search for big keys.
 #[derive(Debug, Serialize, Deserialize)]

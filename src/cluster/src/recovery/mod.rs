@@ -10,7 +10,7 @@ pub(crate) mod finish;
 pub mod lost_wal;
 pub mod plan;
 pub mod report;
-mod settlement;
+pub(crate) mod settlement;
 
 use std::path::{Path, PathBuf};
 

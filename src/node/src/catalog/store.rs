@@ -81,7 +81,7 @@ pub struct MetadataStore {
 
 /// A committed version of the metadata. The default has version 0, and stands for none.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct StoredMetadata {
+pub(crate) struct StoredMetadata {
     version: u64,
     json: Bytes,
 }

@@ -67,7 +67,7 @@ pub(crate) struct GroupRequest {
 
 /// One group's part of a response.
 #[derive(Debug)]
-struct Confirmed {
+pub(crate) struct Confirmed {
     read_index: ReadIndex,
     /// The encoded result of each query. It is empty if the query must be sent alone.
     results: Vec<Bytes>,
@@ -182,7 +182,7 @@ pub(crate) fn group_requests(input: &mut Decoder) -> Result<Vec<GroupRequest>, D
     Ok(requests)
 }
 
-fn confirmed(input: &mut Decoder, query_count: usize) -> Result<Option<Confirmed>, DecodeError> {
+pub(crate) fn confirmed(input: &mut Decoder, query_count: usize) -> Result<Option<Confirmed>, DecodeError> {
     let Some(read_index) = input.value()? else { return Ok(None) };
     let results = (0..query_count).map(|_| input.bytes()).collect::<Result<_, _>>()?;
     Ok(Some(Confirmed { read_index, results }))

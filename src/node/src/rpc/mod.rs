@@ -3,12 +3,14 @@
 
 mod read;
 #[cfg(test)]
+mod recording;
+#[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 use quorate_api::error::Error;
 use quorate_group::{Batch, UsedNamespaces, wire};
-use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_telemetry::trace::RequestTrace;
 use quorate_transport::peer::Service;
@@ -150,6 +152,11 @@ pub(crate) fn write(input: &mut Decoder) -> Result<GroupWrite, DecodeError> {
     batch.tag = tag;
     batch.is_round = is_round;
     Ok(GroupWrite { group, timeout_ms, batch: batch.with_replication(replication) })
+}
+
+/// Encodes a `SNAPSHOT_REQUEST` for a snapshot that covers the entry at the index `at_least`.
+pub(crate) fn put_snapshot_request(group: GroupId, at_least: u64) -> Bytes {
+    wire::body(group, |out| put_u64(out, at_least))
 }
 
 /// Encodes the response to a forwarded request. `put` encodes a successful result.

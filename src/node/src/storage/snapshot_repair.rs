@@ -85,7 +85,7 @@ impl Storage {
             Destination::Repair(Box::new(repair)),
         );
         *self.repairing.lock() = Some((need.group, receiver));
-        let body = wire::body(need.group, |out| put_u64(out, need.at_least));
+        let body = rpc::put_snapshot_request(need.group, need.at_least);
         let response = tokio::select! {
             biased;
             response = self.transport.call(node, Lane::Bulk, rpc::SNAPSHOT_REQUEST, body, REPAIR_TIMEOUT) => response,

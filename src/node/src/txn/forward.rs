@@ -161,7 +161,7 @@ fn put_request(out: &mut Vec<u8>, shares: &Shares, proposals: &[DelegatedProposa
     }
 }
 
-fn read_request(input: &mut Decoder) -> Result<(Shares, Instant), DecodeError> {
+pub(super) fn read_request(input: &mut Decoder) -> Result<(Shares, Instant), DecodeError> {
     let deadline = deadline_in(input.varint()?);
     let mut shares = Shares::new();
     while shares.is_empty() || input.remaining() > 0 {
@@ -178,7 +178,7 @@ fn read_request(input: &mut Decoder) -> Result<(Shares, Instant), DecodeError> {
     Ok((shares, deadline))
 }
 
-fn put_response(out: &mut Vec<u8>, result: &AttemptResult) {
+pub(super) fn put_response(out: &mut Vec<u8>, result: &AttemptResult) {
     put_value(out, &result.as_ref().err());
     for (group, replies) in result.iter().flatten() {
         put_value(out, group);
@@ -186,7 +186,7 @@ fn put_response(out: &mut Vec<u8>, result: &AttemptResult) {
     }
 }
 
-fn read_response(input: &mut Decoder) -> Result<AttemptResult, DecodeError> {
+pub(super) fn read_response(input: &mut Decoder) -> Result<AttemptResult, DecodeError> {
     if let Some(failure) = input.value()? {
         return Ok(Err(failure));
     }

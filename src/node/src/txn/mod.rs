@@ -25,6 +25,8 @@ pub(crate) mod latch;
 pub(crate) mod optimistic;
 mod precheck;
 mod prepares;
+#[cfg(test)]
+mod recording;
 pub mod resolver;
 mod rounds;
 mod shares;

@@ -43,10 +43,7 @@ impl Coordinator {
             if node == self.router.id {
                 return attempt_of(self.precheck_local(group, prepares, blocked_after));
             }
-            let body = wire::encode(|out| {
-                put_value(out, &(group, prepares.len(), blocked_after));
-                put_bytes(out, &encode_commands(prepares.iter()));
-            });
+            let body = encode_request(group, prepares, blocked_after);
             let response = self.router.call_unless_failed(node, rpc::PRECHECK, body, left(deadline)).await;
             match response.map(|response| wire::decode(response, Decoder::value)) {
                 Ok(Ok(response)) => attempt_of(response),
@@ -103,4 +100,11 @@ impl Coordinator {
         let Command::Delegated(delegated) = prepare else { return Ok(None) };
         Ok(delegated.results.iter().any(|(tag, _)| map.refuses_proposal(tag.id)).then_some(Failure::Fenced))
     }
+}
+
+pub(super) fn encode_request(group: GroupId, prepares: &[Command], blocked_after: Duration) -> Bytes {
+    wire::encode(|out| {
+        put_value(out, &(group, prepares.len(), blocked_after));
+        put_bytes(out, &encode_commands(prepares));
+    })
 }

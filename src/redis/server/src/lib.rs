@@ -37,6 +37,8 @@ mod metrics;
 mod monitor;
 mod pipeline_needs;
 mod pubsub;
+#[cfg(test)]
+mod recording;
 mod redirect;
 mod reply;
 mod scripting;

@@ -67,7 +67,7 @@ struct QueuedMessage {
 
 /// The start of a batch. Each message follows with its age in ms.
 #[derive(Debug, Serialize, Deserialize)]
-struct BatchHeader {
+pub(crate) struct BatchHeader {
     /// The id of the sender's outbox.
     stream: u64,
     /// The number of the batch's first message.

@@ -4,8 +4,8 @@
 //! The RESP server is in a crate above this one. It implements `RedisCommands` and registers with the
 //! `RespBridge`, through which it also reaches the RESP servers of other nodes.
 
-mod broadcast;
-mod script_frames;
+pub(crate) mod broadcast;
+pub(crate) mod script_frames;
 
 use std::pin::pin;
 use std::sync::Arc;

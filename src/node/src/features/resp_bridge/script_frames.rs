@@ -44,7 +44,7 @@ struct OpenFrame {
 
 /// What the response to a frame contains for one script.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum ScriptResponse {
+pub(crate) enum ScriptResponse {
     Ready(Bytes),
     Deferred(Ticket),
 }

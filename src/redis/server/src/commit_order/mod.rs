@@ -98,8 +98,7 @@ pub(crate) async fn write(
     txn.commands.extend(slots.values().map(|&key| Command::NextVersion(NextVersion { key: key.clone() })));
 
     let id = random::bits64();
-    let mut announcement = request(ANNOUNCE, id);
-    put_value(&mut announcement, &(node.id(), &keys));
+    let announcement = encode_announcement(id, node.id(), &keys);
     let confirmed = send(node, announcement).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
@@ -128,6 +127,24 @@ fn written_keys(txn: &Txn) -> BTreeSet<Key> {
 fn request(tag: u8, id: u64) -> Vec<u8> {
     let mut out = vec![COMMIT_ORDER, tag];
     put_u64(&mut out, id);
+    out
+}
+
+pub(crate) fn encode_announcement(id: u64, sender: NodeId, keys: &BTreeSet<Key>) -> Vec<u8> {
+    let mut out = request(ANNOUNCE, id);
+    put_value(&mut out, &(sender, keys));
+    out
+}
+
+pub(crate) fn encode_delivery(
+    id: u64,
+    nodes: &[NodeId],
+    versions: &[u64],
+    messages: &[Message],
+    within: Duration,
+) -> Vec<u8> {
+    let mut out = request(DELIVER, id);
+    put_value(&mut out, &(nodes, versions, messages, within.as_millis() as u32));
     out
 }
 
@@ -163,9 +180,7 @@ pub(crate) async fn publish(
     // subscribers sooner. The receiving nodes get this value, because their own timeout may be
     // longer than this node waits for them.
     let within = node.request_timeout().max(REQUEST_TIMEOUT_DEFAULT);
-    let mut body = request(DELIVER, id);
-    put_value(&mut body, &(nodes, versions, messages));
-    put_value(&mut body, &(within.as_millis() as u32));
+    let body = encode_delivery(id, &nodes, &versions, messages, within);
 
     let mut counts = vec![0; messages.len()];
     let mut delayed = Vec::new();

@@ -47,7 +47,7 @@ const UNKNOWN_OUTCOME: u8 = 3;
 
 /// A request to run one client's scripts on another node.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ForwardRequest {
+pub(crate) struct ForwardRequest {
     /// The id of the client's user.
     user: u64,
     /// The version of the sender's user registry. A receiver with an older one could allow what has been
@@ -63,7 +63,7 @@ struct ForwardRequest {
 
 /// One step of a job. The variant, never the content, decides how the receiver executes it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum ForwardedStep {
+pub(crate) enum ForwardedStep {
     Script(ForwardedScript),
     /// A command that consists of other commands: its name and its arguments.
     Command(Bytes, Vec<Bytes>),
@@ -71,7 +71,7 @@ enum ForwardedStep {
 
 /// A call of a script.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ForwardedScript {
+pub(crate) struct ForwardedScript {
     is_read_only: bool,
     sha: String,
     /// The script's source, sent only if the receiving node did not know its SHA-1.
@@ -195,7 +195,7 @@ pub(super) fn delegation(
     Ok(delegation)
 }
 
-fn put_replies(out: &mut Vec<u8>, replies: &[Value], protocol: RespVersion) {
+pub(crate) fn put_replies(out: &mut Vec<u8>, replies: &[Value], protocol: RespVersion) {
     let mut encoded = BytesMut::new();
     for reply in replies {
         encoded.clear();

@@ -15,7 +15,7 @@
 
 pub(crate) mod commands;
 mod execute;
-mod forward;
+pub(crate) mod forward;
 pub(crate) mod functions;
 mod overlay;
 mod queues;

@@ -129,18 +129,21 @@ fn confirmation(event: &'static str, name: Option<&Bytes>, count: usize) -> Valu
 /// `PUBLISH` and `SPUBLISH`. Returns the number of subscribers on all reachable nodes.
 pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     let [channel, text] = call.arguments else { return syntax_error() };
-    let mut body = vec![if is_shard { SPUBLISH } else { PUBLISH }];
-    put_bytes(&mut body, channel);
-    put_bytes(&mut body, text);
+    let body = encode_publish(is_shard, channel, text);
     let local_count = call.shared.broker.publish(is_shard, channel, text) as u64;
     let responses = call.node.resp_bridge().broadcast(body.into()).await;
     let counts = responses.into_iter().filter_map(|(_, response)| Decoder::new(response).varint().ok());
     Value::Int((local_count + counts.sum::<u64>()) as i64)
 }
 
-/// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
-/// Returns whether any node has a subscriber with a backlog, for which further notifications should pause.
-pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batch: &KeyEventBatch) -> bool {
+pub(crate) fn encode_publish(is_shard: bool, channel: &[u8], text: &[u8]) -> Vec<u8> {
+    let mut body = vec![if is_shard { SPUBLISH } else { PUBLISH }];
+    put_bytes(&mut body, channel);
+    put_bytes(&mut body, text);
+    body
+}
+
+pub(crate) fn encode_key_events(batch: &KeyEventBatch) -> Vec<u8> {
     let mut body = vec![KEY_EVENTS];
     put_value(&mut body, &(batch.group, batch.previous, batch.is_after_loss));
     for KeyNotification { position, key, message: (channel, text) } in &batch.events {
@@ -149,6 +152,13 @@ pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batc
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
     }
+    body
+}
+
+/// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
+/// Returns whether any node has a subscriber with a backlog, for which further notifications should pause.
+pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batch: &KeyEventBatch) -> bool {
+    let body = encode_key_events(batch);
     broker.publish_key_events(batch, true);
     let responses = node.resp_bridge().broadcast(body.into()).await;
     broker.is_catching_up() || responses.iter().any(|(_, response)| response.first() == Some(&1))
