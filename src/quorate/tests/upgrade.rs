@@ -1,5 +1,5 @@
-//! Upgrade tests: this version must read the data directories and backups of its own and the previous protocol
-//! version. It must refuse those of earlier builds, and their peers, and name both versions.
+//! Upgrade tests: this version must read the data directories and backups of its own and the previous
+//! protocol version. It must refuse those of earlier builds, and their peers, and name both versions.
 //!
 //! `src/quorate/tests/fixtures/create` wrote the fixtures, and describes them. The results depend neither on
 //! the date nor on the addresses that the node had.

@@ -154,8 +154,8 @@ impl Drop for Acquisition<'_> {
             let may_own_lock = self.may_own_lock;
 
             runtime.spawn(async move {
-                // The release can overtake an attempt that the node was already executing, which then acquires
-                // the lock. The owner is never used again, so a later release is harmless.
+                // The release can overtake an attempt that the node was already executing, which then
+                // acquires the lock. The owner is never used again, so a later release is harmless.
                 if matches!(client.release_owner(&name, &owner).await, Ok(false)) && may_own_lock {
                     sleep_until(after(SECOND_RELEASE_DELAY)).await;
                     let _ = client.release_owner(&name, &owner).await;

@@ -502,7 +502,8 @@ mod tests {
         let GroupPlan { source, voters, .. } = &plan.recovered_groups[&0];
         assert_eq!((*source, voters), (2, &[1, 2, 3].into()));
 
-        // Nodes 1 and 3 are a majority of the old voters, so node 1 must vote only for the source's new entry.
+        // Nodes 1 and 3 are a majority of the old voters, so node 1 must vote only for the source's new
+        // entry.
         assert_eq!(plan.floors(1), [(0, LogFloor { term: 2, node: 2, index: 10 })].into());
         assert!(plan.floors(2).is_empty() && plan.floors(3).is_empty());
     }

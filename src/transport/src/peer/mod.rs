@@ -200,7 +200,8 @@ impl Transport {
     }
 
     /// Returns an address for each node that the seed `name` stands for: all addresses of that name in one
-    /// family. [`Self::call_addr`] and [`Self::occupant`] accept them, and verify certificates against the name.
+    /// family. [`Self::call_addr`] and [`Self::occupant`] accept them, and verify certificates against the
+    /// name.
     ///
     /// # Errors
     ///
