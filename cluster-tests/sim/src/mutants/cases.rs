@@ -25,7 +25,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
 }
 
 /// The mutants that the simulated workloads do not aim at. `.ci/suite` runs a scripted test for each.
-pub(super) const NOT_SIMULATED: [Mutant; 14] = [
+pub(super) const NOT_SIMULATED: [Mutant; 15] = [
     Mutant::TrustDryRuns,
     Mutant::DeliverOnArrival,
     Mutant::SkipSuspectedNode,
@@ -40,6 +40,7 @@ pub(super) const NOT_SIMULATED: [Mutant; 14] = [
     Mutant::ConfirmWhileClosed,
     Mutant::ConfirmWithOldVoters,
     Mutant::IgnoreAnnouncedCommit,
+    Mutant::PadWithSpaces,
 ];
 
 /// One case for each of the other mutants.

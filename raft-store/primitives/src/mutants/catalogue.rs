@@ -230,6 +230,8 @@ catalogue! {
         "the refusal of a lock that is free but reserved gets no record, so a later copy acquires the lock",
     91 ReserveForEachWaiter "reserve-for-each-waiter"
         "the reservation of a free lock starts again for each waiter, so the delays of paused waiters add up",
+    92 PadWithSpaces "pad-with-spaces"
+        "a write beyond the end of a value pads it with spaces instead of zeros, and has the same reply",
 }
 
 impl Mutant {

@@ -5,6 +5,7 @@ use std::iter;
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};
@@ -56,7 +57,10 @@ impl ReplicatedCommand for SetRange {
         }
         let offset = if self.offset == Self::AT_END { len } else { self.offset };
         let end = offset.checked_add(self.value.len() as u64).ok_or(Rejection::TooLarge)?;
-        let overwrite = |bytes: &mut [u8]| bytes[offset as usize..end as usize].copy_from_slice(&self.value);
+        let overwrite = |bytes: &mut [u8]| {
+            mutant!(PadWithSpaces => bytes[len.min(offset) as usize..offset as usize].fill(b' '));
+            bytes[offset as usize..end as usize].copy_from_slice(&self.value);
+        };
         ValueEdit::new(current, end, self.len_max)?
             .write(map, at, self.value.len(), iter::once(offset as usize..end as usize), overwrite)
             .map(Reply::Written)
