@@ -31,7 +31,7 @@ ITERATIONS = 10
 
 @pytest.fixture(scope="session")
 def checker():
-    return workspace_binary("QUORATE_CHECKER", "cluster-tests")
+    return [workspace_binary("QUORATE_CHECKER", "cluster-tests"), "check"]
 
 
 class Run(contextlib.AsyncExitStack):

@@ -1,4 +1,4 @@
-"""The workload of test_faults.py: increments, compare-and-swaps and cross-group transactions from all clients at once.
+"""A workload of increments, compare-and-swaps and cross-group transactions from all clients at once.
 
 It records every call in a history, and finally checks that the history is linearizable and that each acknowledged write
 was applied exactly once.
@@ -149,7 +149,10 @@ class Workload:
             self.writes[key] += 1
 
     async def check(self, checker, directory):
-        """Checks that each acknowledged write was applied exactly once, and that the history is linearizable."""
+        """Checks that each acknowledged write was applied exactly once, and that the history is linearizable.
+
+        `checker` is a command that takes the file of the history as its last argument.
+        """
         driver = next(iter(self.drivers.values()))
         for key, count in self.writes.items():
             value, _ = await self.read(None, driver, key)
@@ -158,7 +161,7 @@ class Workload:
         file = directory / "history.log"
         operations = sorted(self.history, key=lambda operation: operation["call_ns"])
         file.write_text("".join(json.dumps(operation) + "\n" for operation in operations))
-        await asyncio.to_thread(run, checker, "check", file)
+        await asyncio.to_thread(run, *checker, file)
 
     def report(self):
         lines = []
