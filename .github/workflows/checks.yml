@@ -24,6 +24,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The suite `upgrade` builds an earlier commit, which it cannot fetch without credentials. 0 is all history.
+          fetch-depth: ${{ contains(inputs.command, '.ci/full') && '0' || '1' }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: Swatinem/rust-cache@v2
         with:
