@@ -4,6 +4,7 @@
 //! (`cluster-tests/python/compat/contract`) checks responses against the document, and
 //! `cluster-tests/python/compat/http` generates clients from it.
 
+mod compatibility;
 mod document;
 mod generator_hints;
 mod operation;

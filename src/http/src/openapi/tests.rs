@@ -10,7 +10,7 @@ use super::document::Document;
 use super::operation;
 use crate::handlers::{openapi, routes};
 
-static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
+pub(super) static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
     let mut document = Document::default();
     for route in routes() {
         operation::add(&mut document, route);
