@@ -288,7 +288,7 @@ fn count_frame(counter: &Counter, frame: &BackupFrame) {
 
 fn warn_about_damaged(damaged: &[DamagedBackup]) {
     for DamagedBackup { name, reason } in damaged {
-        warn(&format!("skipping {name}, which is damaged or not a backup: {reason}"));
+        warn(&format!("skipping {name}, which cannot be read: {reason}"));
     }
 }
 

@@ -48,8 +48,8 @@ impl BackupSelection {
             return Ok(());
         };
         let detail = format!(
-            "{name} has a damaged header: {reason}. Add the name of another backup from \
-             `quorate backup list LOCATION`, or remove the damaged file"
+            "{name} cannot be read: {reason}. Add the name of another backup from \
+             `quorate backup list LOCATION`, or move that file away"
         );
         Err(Failure::error("The backup cannot be used", detail))
     }

@@ -8,6 +8,8 @@
 mod poison_removal;
 mod quorum_loss;
 
+use std::collections::BTreeSet;
+use std::num::ParseIntError;
 use std::path::PathBuf;
 
 use quorate_cli_io::error::{Failure, quote};
@@ -32,8 +34,8 @@ pub(crate) struct RepairArgs {
     #[arg(long, group = "action", value_name = "REPORT", num_args = 1..)]
     recover: Vec<PathBuf>,
     /// The nodes that can never start again, separated by commas. Omit it if every node has a report
-    #[arg(long, value_name = "IDS", value_delimiter = ',', num_args = 0.., requires = "recover")]
-    lost_nodes: Vec<NodeId>,
+    #[arg(long, value_name = "IDS", num_args = 0.., value_parser = parse_ids, requires = "recover")]
+    lost_nodes: Vec<BTreeSet<NodeId>>,
     /// Apply a group's log in memory and print each command first, to find the one that stops the node.
     /// Changes nothing
     #[arg(long, group = "action", value_name = "GROUP")]
@@ -52,6 +54,11 @@ pub(crate) struct RepairArgs {
     /// Do not prompt for confirmation
     #[arg(long)]
     yes: bool,
+}
+
+/// Parses ids that are separated by commas. The list may be empty, as when a script passes a variable.
+fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, ParseIntError> {
+    text.split_terminator(',').map(str::parse).collect()
 }
 
 /// Runs the repair action that the flags select. Without one, examines the data directory and, if the
@@ -184,6 +191,13 @@ mod tests {
     use quorate_cluster::recovery::lost_wal::LostLog;
 
     use super::*;
+
+    #[test]
+    fn list_of_lost_nodes_may_be_empty() {
+        assert_eq!(parse_ids(""), Ok([].into()));
+        assert_eq!(parse_ids("3,1"), Ok([1, 3].into()));
+        assert!(parse_ids("1,,3").is_err());
+    }
 
     #[test]
     fn next_steps_name_lost_node_new_id_and_seeds() {

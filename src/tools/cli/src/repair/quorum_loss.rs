@@ -41,11 +41,12 @@ pub(super) async fn recover(args: &RepairArgs, mut output: Output) -> Result<(),
             || format!("reading {}, which `quorate repair --report` must have written", file.display());
         reports.push(read_report(file).with_context(context).map_err(failed)?);
     }
-    let plan = RecoveryPlan::new(reports, &args.lost_nodes.iter().copied().collect()).map_err(failed)?;
+    let lost_nodes = args.lost_nodes.iter().flatten().copied().collect();
+    let plan = RecoveryPlan::new(reports, &lost_nodes).map_err(failed)?;
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     node.check_plan(&plan).await.map_err(failed)?;
     output.result(&render(&plan, wall_ms()), &json!(plan))?;
-    confirm_unless(args.yes, &warning(&plan, &args.lost_nodes))?;
+    confirm_unless(args.yes, &warning(&plan, &Vec::from_iter(lost_nodes)))?;
     let applied = node.apply_plan(&plan).await;
     node.close().await.and(applied).map_err(failed)?;
     let text = format!(
