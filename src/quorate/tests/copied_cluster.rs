@@ -33,9 +33,11 @@ impl Machine {
     /// Makes the cluster refuse both processes of a node: its copy is admitted while the original is paused.
     /// `meanwhile` runs during the pause.
     async fn duplicate(&self, original: &Node, id: usize, meanwhile: impl AsyncFnOnce(&Node)) {
+        // Every member must have admitted both processes. Otherwise it would refuse one as a newcomer.
+        original.await_connected().await;
         original.signal(Signal::STOP);
         let copy = self.spawn("copy", id, &STAGING);
-        copy.ready().await;
+        copy.await_connected().await;
         meanwhile(&copy).await;
         original.signal(Signal::CONT);
 
@@ -63,11 +65,12 @@ impl Machine {
         .await;
     }
 
-    /// Waits until a node has stored the port of a peer, unless that peer is the node itself.
+    /// Waits until a node has stored the move of a peer to `port`, unless that peer is the node itself.
     async fn await_peer(&self, name: &str, id: usize, peer: usize, port: u16) {
-        eventually("the node stores its peer's address", async || {
-            let stored = &self.identity(name, id)["cluster"]["peers"][peer.to_string()];
-            (id == peer || *stored == self.address(port)).then_some(())
+        eventually("the node stores its peer's move", async || {
+            let identity = self.identity(name, id);
+            let has_address = identity["cluster"]["peers"][peer.to_string()] == self.address(port);
+            (id == peer || has_address && identity["peer_moves"][peer.to_string()] == 1).then_some(())
         })
         .await;
     }
@@ -101,6 +104,12 @@ impl Node {
         {
             assert!(log.contains(expected), "{expected} is not in {log}");
         }
+    }
+
+    /// Waits until the node is ready and has connected to both others. It can be ready before that.
+    async fn await_connected(&self) {
+        self.ready().await;
+        self.doctor_reports("3/3 nodes up").await;
     }
 
     /// Writes a key, and returns its version.
@@ -248,10 +257,9 @@ async fn clones_with_the_advertised_addresses_of_their_originals_stop_only_thems
     }
 }
 
-/// Waits until each node has connected to all others. A node can be ready before that.
 async fn await_all_connected(nodes: &[Node]) {
     for node in nodes {
-        node.doctor_reports("3/3 nodes up").await;
+        node.await_connected().await;
     }
 }
 
@@ -276,28 +284,56 @@ async fn old_machines_that_boot_after_a_move_stop_no_healthy_node() {
     }
     await_all_connected(&nodes).await;
 
-    // The second and third old directories know the new address of a member. The first knows none.
+    // The second and third old directories know the new address of node 1. They must not be admitted even
+    // while the real node 2 is down.
+    drop(nodes.remove(1));
     for old in [2, 3].map(|id| machine.spawn("original", id, &PRODUCTION)) {
         old.assert_stops_as_copy().await;
     }
+    nodes.push(spawn_moved(2));
+    nodes[2].ready().await;
+
+    // The first old directory knows no member. While the real node is down, the others find it at their
+    // seeds.
     let stray = machine.spawn("original", 1, &PRODUCTION);
     stray.waits_because("leaders").await;
-
-    // While the real node is down, the others search for it, and must not find the stray at their seeds.
     drop(nodes.remove(0));
     eventually("the others have missed node 1 for several searches", async || {
         let seen = nodes[0].cluster().await["nodes"][0]["seen"].clone();
         (seen["state"] != "down" || seen["for_ms"].as_u64().unwrap() > 3000).then_some(())
     })
     .await;
-    nodes.push(spawn_moved(1));
-    nodes[2].ready().await;
 
+    // The real node returns at yet another address, so its own search finds the stray too.
+    nodes.push(machine.spawn_with("moved", 1, ELSEWHERE[0], &PRODUCTION, &[]));
+    nodes[2].ready().await;
     for (number, node) in nodes.iter().enumerate() {
         node.put(&format!("key-{number}")).await;
     }
     stray.waits_because("leaders").await;
     assert!(!stray.log().contains("connected to peer"), "{}", stray.log());
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn directory_that_a_move_has_left_behind_starts_only_after_the_override() {
+    let machine = Machine::new();
+    let mut nodes = machine.start_all("original", &PRODUCTION).await;
+    drop(nodes.pop());
+    machine.copy_original("moved", 3);
+    let moved = machine.spawn("moved", 3, &STAGING);
+    for id in [1, 2] {
+        machine.await_peer("original", id, 3, STAGING[2]).await;
+    }
+    machine.await_recorded("moved", 3, STAGING[2]).await;
+
+    // The members remember the move across a restart, although no process of node 3 is running.
+    drop((moved, nodes));
+    let _members = [1, 2].map(|id| machine.spawn("original", id, &PRODUCTION));
+    machine.spawn("original", 3, &PRODUCTION).assert_stops_as_copy().await;
+
+    machine.replace_original("original", 3);
+    machine.spawn("original", 3, &PRODUCTION).ready().await;
 }
 
 /// Returns the arguments of the `quorate repair` commands in the runbook's example for duplicated nodes.
@@ -327,7 +363,7 @@ async fn runbook_recovers_all_three_nodes_after_two_were_refused() {
     // Two originals are paused together, so their copies form the quorum with node 3.
     originals[1].signal(Signal::STOP);
     let second_copy = machine.spawn("copy", 2, &STAGING);
-    second_copy.ready().await;
+    second_copy.await_connected().await;
     machine.duplicate(&originals[0], 1, async |copy| assert!(copy.put("at-the-copy").await > version)).await;
     originals[1].signal(Signal::CONT);
     for process in [&originals[1], &second_copy] {

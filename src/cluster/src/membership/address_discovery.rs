@@ -2,13 +2,13 @@
 //! once, as Kubernetes pods do.
 //!
 //! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
-//! without knowing each other's addresses. So while a node is unreachable, this node queries the known and
-//! reported addresses of that node, one reachable node and, if it has moved itself, its seeds. The transport
-//! handshake ensures that only nodes of this cluster respond. A response is trusted only for the sender's own
-//! address; the other addresses in it are hints for the next iteration. Once there is a quorum, each node
-//! writes its own addresses to the metadata.
+//! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
+//! known and reported addresses of that node, and one reachable node. The transport handshake ensures that
+//! only nodes of this cluster respond, and no process that a move has left behind. A response is trusted only
+//! for the sender's own address; the other addresses in it are hints for the next iteration. Once there is a
+//! quorum, each node writes its own addresses to the metadata.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
@@ -17,7 +17,6 @@ use quorate_api::types::NodeSpec;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::rpc;
-use quorate_node::storage::identity::OwnAddress;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
 use quorate_runtime::random;
@@ -104,13 +103,7 @@ impl AddressDiscovery {
                 .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
         candidates.extend(unreached.into_values());
-        // A node at its recorded address is found by the others. It does not query its seeds, because a stray
-        // process there would learn the members' addresses, and take the place of a member that restarts.
-        let has_moved =
-            self.storage.identity.lock().identity.address.recorded.as_ref() != Some(&self.me.peer);
-        if has_moved {
-            candidates.extend(seed_addresses(&self.storage).await);
-        }
+        candidates.extend(seed_addresses(&self.storage).await);
         candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
 
         // One reachable node, chosen at random, is queried too, because it may know the new addresses.
@@ -160,6 +153,8 @@ impl AddressDiscovery {
 
     /// Adopts the addresses in the metadata, except where a newer one has been discovered.
     pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
+        self.learn_move_counts(metadata);
+
         let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
         let mut others: Addresses = others.map(|(&node, record)| (node, record.peer.clone())).collect();
 
@@ -174,6 +169,24 @@ impl AddressDiscovery {
         drop(moved);
 
         self.save_addresses(others);
+    }
+
+    /// Refuses, also after a restart, the directories that the peers' moves have left behind.
+    fn learn_move_counts(&self, metadata: &ClusterMetadata) {
+        let mut file = self.storage.identity.lock();
+        let mut peer_moves = BTreeMap::new();
+        for (&node, record) in metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id) {
+            if let Some(moves) = record.moves.max(file.identity.peer_moves.get(&node).copied()) {
+                self.storage.transport.raise_move_count(node, moves);
+                peer_moves.insert(node, moves);
+            }
+        }
+
+        if peer_moves != file.identity.peer_moves
+            && let Err(error) = file.set_peer_moves(peer_moves)
+        {
+            tracing::warn!("failed to save the peers' move counts: {error:#}");
+        }
     }
 
     /// Starts using these peer addresses and persists them.
@@ -210,8 +223,14 @@ impl AddressDiscovery {
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
     /// the metadata, because the meta leader would otherwise keep sending to the old address.
     pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>, failures: &Failures) {
+        // A directory that is marked as a copy has a count that it may claim only once the mark is removed.
+        let moves = {
+            let identity = &self.storage.identity.lock().identity;
+            Some(identity.address.moves()).filter(|&moves| moves > 0 && identity.original.is_none())
+        };
         let current = |metadata: &ClusterMetadata| {
-            metadata.nodes.get(&self.storage.id).is_none_or(|me| me.spec(self.storage.id) == self.me)
+            let record = metadata.nodes.get(&self.storage.id);
+            record.is_none_or(|me| me.spec(self.storage.id) == self.me && me.moves >= moves)
         };
         let is_member = |metadata: &ClusterMetadata| metadata.nodes.contains_key(&self.storage.id);
         let is_published = match metadata {
@@ -224,6 +243,7 @@ impl AddressDiscovery {
                     if metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
                         return Ok(MetadataChange::Keep(false));
                     }
+                    metadata.nodes.entry(self.storage.id).and_modify(|me| me.moves = me.moves.max(moves));
                     Ok(MetadataChange::Write(true))
                 });
                 update.await
@@ -239,8 +259,8 @@ impl AddressDiscovery {
     /// Records the address that the cluster has accepted for this node, so that later starts at this
     /// address skip the [copy check](super::copy_check).
     fn record_own_address(&self) {
-        let address = OwnAddress::recorded(&self.me.peer);
         let mut file = self.storage.identity.lock();
+        let address = file.identity.address.accepted(&self.me.peer);
         if self.storage.own_config.accepts_peers
             && file.identity.address != address
             && let Err(error) = file.set_address(address)

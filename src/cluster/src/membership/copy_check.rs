@@ -15,7 +15,7 @@ use quorate_config::Config;
 use quorate_node::storage::Storage;
 use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
 use quorate_primitives::NodeId;
-use quorate_transport::peer::{Duplicate, Incumbent, Transport};
+use quorate_transport::peer::{Duplicate, NewcomerRefusal, Transport};
 
 use super::duplicated_nodes::refuse_if_duplicated;
 use crate::limits::COPY_CHECK_TIMEOUT;
@@ -51,6 +51,11 @@ pub(crate) fn respond_to_copies(identity: &NodeIdentity, transport: &Transport) 
     if let Some(cluster) = &identity.cluster {
         transport.set_cluster(cluster.numeric_id()?);
     }
+    transport.raise_move_count(identity.node, identity.address.moves());
+    for (&peer, &moves) in &identity.peer_moves {
+        transport.raise_move_count(peer, moves);
+    }
+
     transport.accept();
     Ok(())
 }
@@ -67,25 +72,28 @@ pub(crate) async fn check(
 ) -> anyhow::Result<()> {
     // `recorded` is the last address that the cluster has accepted for this directory. `pending` is the
     // address of a later start, which it has not accepted yet. The original may run at either.
-    let OwnAddress { recorded, pending } = file.identity.address.clone();
+    let OwnAddress { recorded, pending, recorded_moves } = file.identity.address.clone();
     if !config.accepts_peers || recorded.as_deref() == Some(address) {
         return Ok(());
     }
     let Some(cluster) = &file.identity.cluster else {
         // The write that binds the directory to a cluster stores the address too, which saves a sync.
-        file.identity.address = OwnAddress::recorded(address);
+        file.identity.address = file.identity.address.accepted(address);
         return Ok(());
     };
 
     tracing::info!(recorded, address, "this node's address has changed; checking that it is not a copy");
     let own = recorded.iter().chain(&pending);
     let addrs: BTreeSet<String> = own.chain(cluster.peers.values()).chain(&config.seeds).cloned().collect();
-    let original = match transport.find_duplicate(&addrs, COPY_CHECK_TIMEOUT).await {
+    let original = match transport.find_duplicate(&addrs, recorded_moves, COPY_CHECK_TIMEOUT).await {
         None => {
-            // A full disk must not keep a node from moving.
-            if let Err(error) = file.set_address(OwnAddress { recorded, pending: Some(address.to_owned()) }) {
+            // A full disk must not keep a node from moving. The move then does not count, because the node
+            // would have a lower count after its next restart.
+            let moved = OwnAddress { recorded, pending: Some(address.to_owned()), recorded_moves };
+            if let Err(error) = file.set_address(moved) {
                 tracing::warn!("failed to save this node's address: {error:#}");
             }
+            transport.raise_move_count(config.id, file.identity.address.moves());
             return Ok(());
         }
         Some(Duplicate { addr, relay: None }) => format!("at {addr}"),
@@ -97,11 +105,27 @@ pub(crate) async fn check(
 
 /// Background task that marks the data directory and stops the node if a member refuses it as a newcomer.
 pub(crate) async fn stop_if_refused(storage: Arc<Storage>) {
-    let Incumbent { address, member } = storage.transport.refused_as_newcomer().await;
-    let original = format!("at {address}, connected to node {member}");
+    let refusal = storage.transport.refused_as_newcomer().await;
+    let mut file = storage.identity.lock();
+    let original = match &refusal {
+        NewcomerRefusal::Incumbent { member, address } => format!("at {address}, connected to node {member}"),
+        NewcomerRefusal::Outdated { member, .. } => format!("at a later address, according to node {member}"),
+    };
+    let marked = mark_as_copy(&storage.own_config, &mut file, &original);
 
-    if let Err(refusal) = mark_as_copy(&storage.own_config, &mut storage.identity.lock(), &original) {
-        storage.fail(format!("{refusal:#}"));
+    // The mark keeps this directory stopped. If an operator removes it, the other one must be the outdated
+    // one.
+    if let NewcomerRefusal::Outdated { moves, .. } = refusal
+        && file.identity.original.is_some()
+    {
+        let address = OwnAddress { recorded_moves: moves.saturating_add(1), ..file.identity.address.clone() };
+        if let Err(error) = file.set_address(address) {
+            tracing::warn!("failed to save this node's move count: {error:#}");
+        }
+    }
+
+    if let Err(reason) = marked {
+        storage.fail(format!("{reason:#}"));
     }
 }
 

@@ -96,6 +96,10 @@ fn record_recovery(metadata: &mut ClusterMetadata, recovery: &PendingRecovery, s
     for &node in &recovery.lost_nodes {
         metadata.remove_node(node);
     }
+    // A survivor may run on a directory that a move had left behind. Each node writes its count again.
+    for record in metadata.nodes.values_mut() {
+        record.moves = None;
+    }
     // The version floor is above every key version that the lost log entries may have assigned. The
     // recovery has advanced its groups to it, so that no version is used twice.
     metadata.version_floor = recovery.version_floor;

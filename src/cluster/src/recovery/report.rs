@@ -86,7 +86,7 @@ impl OfflineNode {
             duplicated_nodes.insert(self.identity.node);
         }
 
-        let OwnAddress { recorded, pending } = self.identity.address.clone();
+        let OwnAddress { recorded, pending, .. } = self.identity.address.clone();
         let mut report = SurvivorReport {
             address: pending.or(recorded),
             duplicated_nodes,

@@ -237,8 +237,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "seeds",
         value: "HOST:PORT,…",
         default: None,
-        help: "Peer addresses used to bootstrap the cluster, join it, or rediscover it after this node's \
-             address has changed. A name stands for all its addresses",
+        help: "Peer addresses used to bootstrap the cluster, join it, or rediscover it after an address \
+             change. A name stands for all its addresses",
         apply: |s, t| assign(&mut s.node.seeds, list(t)),
     },
     Setting {

@@ -85,6 +85,9 @@ pub struct NodeRecord {
     /// The id of the node's data directory, or `None` if the node was added but has never started. A node
     /// that returns with a different one has lost its votes and acknowledged entries, and is rejected.
     pub store: Option<String>,
+    /// The move count of its data directory, or `None` if the node has never moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<u64>,
 }
 
 /// The cluster's nodes, groups, slot table, namespaces and admin operations.
@@ -178,7 +181,7 @@ impl NodeRecord {
     /// Returns the record of a node with these addresses and this data directory id.
     pub fn new(spec: NodeSpec, store: Option<String>) -> Self {
         let NodeSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
-        Self { http, peer, zone, resp, resp_cluster, store }
+        Self { http, peer, zone, resp, resp_cluster, store, moves: None }
     }
 
     /// Returns the addresses and the zone of the node with this id.
@@ -423,7 +426,10 @@ impl ClusterMetadata {
     pub fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
-        let old = self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
+        let moves = self.nodes.get(&spec.id).and_then(|record| record.moves);
+        let old = self
+            .nodes
+            .insert(spec.id, NodeRecord { moves, ..NodeRecord::new(spec.clone(), store.or(known)) });
         // A node that was marked as replaced has returned with its data, so it has only moved. Another node
         // took its old address before it could report the new one.
         if old.is_some_and(|old| old.peer != spec.peer) && self.replaced.remove(&spec.id) {

@@ -7,6 +7,7 @@ pub fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
     let record = |id: u64| {
         let address = format!("127.0.0.1:{}", 7000 + id);
         NodeRecord {
+            moves: None,
             http: address.clone(),
             peer: address,
             zone: String::new(),

@@ -39,6 +39,9 @@ pub struct NodeIdentity {
     /// The peer address that the node advertises.
     #[serde(default)]
     pub address: OwnAddress,
+    /// The move count of each peer that has moved. This node refuses processes that have a lower one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub peer_moves: BTreeMap<NodeId, u64>,
     /// If the data directory is a copy, a description of where its original was found running. The node does
     /// not start while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,12 +102,21 @@ pub struct OwnAddress {
     pub recorded: Option<String>,
     /// The address of a later start, which the cluster has not accepted yet.
     pub pending: Option<String>,
+    /// How often `recorded` has been replaced with a pending address.
+    #[serde(default)]
+    pub recorded_moves: u64,
 }
 
 impl OwnAddress {
-    /// Returns the state of a node whose cluster has accepted `address`.
-    pub fn recorded(address: &str) -> Self {
-        Self { recorded: Some(address.to_owned()), pending: None }
+    /// Returns the state after the cluster has accepted `address`.
+    pub fn accepted(&self, address: &str) -> Self {
+        Self { recorded: Some(address.to_owned()), pending: None, recorded_moves: self.moves() }
+    }
+
+    /// Returns the directory's move count. It includes a pending move, because the cluster may have accepted
+    /// that just before this node crashed.
+    pub fn moves(&self) -> u64 {
+        self.recorded_moves + u64::from(self.pending.is_some())
     }
 }
 
@@ -227,6 +239,7 @@ impl IdentityFile {
             store: random_id(),
             cluster: None,
             address: OwnAddress::default(),
+            peer_moves: BTreeMap::new(),
             original: None,
             duplicated: DuplicatedNodes::new(),
             promised_to: None,
@@ -296,6 +309,14 @@ impl IdentityFile {
         self.set(NodeIdentity { address, ..self.identity.clone() })
     }
 
+    /// Durably replaces [`NodeIdentity::peer_moves`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_peer_moves(&mut self, peer_moves: BTreeMap<NodeId, u64>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { peer_moves, ..self.identity.clone() })
+    }
+
     /// Durably marks the data directory as a copy or, with `None`, removes the mark.
     ///
     /// # Errors
@@ -319,6 +340,7 @@ impl IdentityFile {
             recovery: Some(recovery),
             duplicated: DuplicatedNodes::new(),
             original: None,
+            peer_moves: BTreeMap::new(),
             ..self.identity.clone()
         })
     }

@@ -19,6 +19,7 @@ use super::Lane;
 use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
+use super::newcomer::MoveCounts;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
 use super::quarantine::Quarantine;
 use super::renewal::Renewals;
@@ -42,6 +43,7 @@ pub(super) struct TransportContext {
     /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
     pub(super) incompatible_peers: IncompatiblePeers,
+    pub(super) moves: MoveCounts,
     /// Coordinates the replacement of connections after a change of certificates.
     pub(super) renewals: Renewals,
     /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
@@ -69,6 +71,7 @@ impl TransportContext {
             status: StatusExchange::new(node, random::bits64(), heartbeat),
             quarantine: Quarantine::default(),
             incompatible_peers: IncompatiblePeers::default(),
+            moves: MoveCounts::default(),
             renewals: Renewals::default(),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),

@@ -17,7 +17,7 @@ use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, version_in_refusal};
 use super::incompatibility::Incompatibility;
 use super::network_backend::PeerStream;
-use super::newcomer::Incumbent;
+use super::newcomer::NewcomerRefusal;
 use super::options::HELLO_BYTES_MAX;
 use super::pending_calls::result_of;
 use super::{CallError, Service};
@@ -191,6 +191,16 @@ async fn greet(
     stream.write_all(&frame.to_bytes()).await?;
     stream.flush().await?;
     let response = reader.read(stream, HELLO_BYTES_MAX).await?;
+
+    // The refusal of a newcomer counts only if it comes from a member, because a seed may itself be a stray.
+    let member = hello.expected;
+    let refused = |refusal, reason: HandshakeError| {
+        if member != 0 {
+            context.quarantine.own_refusal.send_replace(Some(refusal));
+        }
+        DialError::Refused(reason.to_string())
+    };
+
     let welcome = match response.kind {
         FrameKind::Welcome => Welcome::from_bytes(response.body)?,
         FrameKind::Refuse => {
@@ -202,13 +212,13 @@ async fn greet(
         }
         FrameKind::Incumbent => {
             let address = String::from_utf8_lossy(&response.body).into_owned();
-
-            // A seed's refusal does not count, because the seed may itself be a stray process.
-            if hello.expected != 0 {
-                let incumbent = Incumbent { address: address.clone(), member: hello.expected };
-                context.quarantine.incumbent.send_replace(Some(incumbent));
-            }
-            return Err(DialError::Refused(HandshakeError::Incumbent(address).to_string()));
+            let reason = HandshakeError::Incumbent(address.clone());
+            return Err(refused(NewcomerRefusal::Incumbent { member, address }, reason));
+        }
+        FrameKind::Outdated => {
+            let reason =
+                HandshakeError::Outdated { node: hello.node, claimed: hello.moves, known: response.call };
+            return Err(refused(NewcomerRefusal::Outdated { member, moves: response.call }, reason));
         }
         FrameKind::DuplicatedNodes => {
             context.quarantine.receive(response).map_err(CloseReason::from)?;
@@ -220,8 +230,11 @@ async fn greet(
     welcome.accept(hello, context.cluster())?;
 
     // The quarantine lists the nodes that have run in two processes at once, which are refused for good.
-    if context.is_same_cluster(welcome.cluster) && context.quarantine.contains(welcome.node) {
-        return Err(HandshakeError::Duplicated(welcome.node).into());
+    if context.is_same_cluster(welcome.cluster) {
+        if context.quarantine.contains(welcome.node) {
+            return Err(HandshakeError::Duplicated(welcome.node).into());
+        }
+        context.moves.check(welcome.node, welcome.moves)?;
     }
     Ok(welcome)
 }

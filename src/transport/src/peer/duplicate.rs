@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! query     a hello
-//! identity  node u64 | cluster u128 | process u64 | serving u8
+//! identity  node u64 | cluster u128 | process u64 | moves u64 | serving u8
 //! ```
 //! A query replaces the handshake, and the connection ends with its response. So a node can respond while
 //! it is starting, and no failure detector mistakes the sender for the node whose id it has.
@@ -52,6 +52,8 @@ pub(super) struct ProcessIdentity {
     pub(super) cluster: u128,
     /// A random number that distinguishes processes with the same node id.
     pub(super) process: u64,
+    /// The [move count](super::newcomer::MoveCounts) of its data directory.
+    pub(super) moves: u64,
     /// Whether the node has finished starting, and therefore relays connections.
     pub(super) is_serving: bool,
 }
@@ -62,6 +64,7 @@ impl ProcessIdentity {
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
+        out.put_u64_le(self.moves);
         out.put_u8(self.is_serving.into());
         out.freeze()
     }
@@ -71,6 +74,7 @@ impl ProcessIdentity {
             node: body.try_get_u64_le()?,
             cluster: body.try_get_u128_le()?,
             process: body.try_get_u64_le()?,
+            moves: body.try_get_u64_le()?,
             is_serving: body.try_get_u8()? != 0,
         })
     }
@@ -87,6 +91,7 @@ pub(super) async fn respond(
         node: shared.context.node,
         cluster: shared.context.cluster(),
         process: shared.context.status.process,
+        moves: shared.context.moves.of(shared.context.node),
         is_serving: *shared.is_serving.borrow(),
     };
     stream.write_all(&PeerFrame::control(FrameKind::Identity, identity.to_bytes()).to_bytes()).await?;
@@ -95,12 +100,16 @@ pub(super) async fn respond(
 
 /// Queries all addresses of all names concurrently, and returns the first duplicate. The caller limits the
 /// time.
-pub(super) async fn find(shared: &TransportShared, names: &BTreeSet<String>) -> Option<Duplicate> {
+pub(super) async fn find(
+    shared: &TransportShared,
+    names: &BTreeSet<String>,
+    moves: u64,
+) -> Option<Duplicate> {
     let mut searches = FuturesUnordered::new();
     for name in names {
         searches.push(async {
             let addrs = shared.context.net.resolve(name, shared.local_addr).await.ok()?;
-            find_at(&shared.context, &addrs).await
+            find_at(&shared.context, &addrs, moves).await
         });
     }
 
@@ -112,7 +121,7 @@ pub(super) async fn find(shared: &TransportShared, names: &BTreeSet<String>) -> 
     None
 }
 
-async fn find_at(context: &TransportContext, addrs: &[String]) -> Option<Duplicate> {
+async fn find_at(context: &TransportContext, addrs: &[String], moves: u64) -> Option<Duplicate> {
     let query_over = |hop: FirstHop| async move { (query(context, &hop).await, hop) };
     let mut queries = FuturesUnordered::new();
     for addr in addrs {
@@ -125,6 +134,8 @@ async fn find_at(context: &TransportContext, addrs: &[String]) -> Option<Duplica
             // process.
             Ok(other)
                 if !context.is_same_cluster(other.cluster) || other.process == context.status.process => {}
+            // No duplicate either: an earlier move of this node has left that directory behind.
+            Ok(other) if other.node == context.node && other.moves < moves => {}
             Ok(other) if other.node == context.node => return Some(Duplicate { addr, relay }),
             // Repeat the query with this peer as a relay to this node's id. The peer may know a newer
             // address for that id, or have a link that this node lacks.

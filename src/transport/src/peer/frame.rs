@@ -61,10 +61,13 @@ pub(super) enum FrameKind {
     /// Replaces `Welcome` if another process with the dialling end's id is connected and running. The body
     /// gives the address of that process as text.
     Incumbent,
+    /// Replaces `Welcome` if the dialling end's node has since moved with another data directory. The call
+    /// number is the move count of that directory.
+    Outdated,
 }
 
 impl FrameKind {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -87,6 +90,7 @@ impl FrameKind {
         Self::Echo,
         Self::Reopen,
         Self::Incumbent,
+        Self::Outdated,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {

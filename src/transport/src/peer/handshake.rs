@@ -4,7 +4,8 @@
 //!
 //! ```text
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64 | process u64
-//! welcome  node u64 | cluster u128 | process u64
+//!          | moves u64
+//! welcome  node u64 | cluster u128 | process u64 | moves u64
 //! ```
 //! Cluster 0 means "not in a cluster yet". `expected` is the node that the dialling end wants to reach, and
 //! 0 means "any node at this address". `process` is the sender's process number. Magic and version come first
@@ -42,6 +43,10 @@ pub(super) enum HandshakeError {
     /// Contains the address of the other process.
     #[error("another process is already connected as this node, at {0}")]
     Incumbent(String),
+    #[error(
+        "node {node} has moved {known} times, but the data directory of this process knows only of {claimed}"
+    )]
+    Outdated { node: NodeId, claimed: u64, known: u64 },
     #[error("malformed handshake message")]
     Malformed,
 }
@@ -80,13 +85,23 @@ pub(super) struct Hello {
     pub(super) version: u16,
     /// A random number that distinguishes processes with the same node id.
     pub(super) process: u64,
+    /// The sender's [move count](super::newcomer::MoveCounts).
+    pub(super) moves: u64,
 }
 
 impl Hello {
     /// Returns this node's hello to `expected`.
     pub(super) fn new(context: &TransportContext, lane: Lane, expected: NodeId) -> Self {
         let (node, cluster, process) = (context.node, context.cluster(), context.status.process);
-        Self { lane, node, cluster, expected, version: PROTOCOL_VERSION, process }
+        Self {
+            lane,
+            node,
+            cluster,
+            expected,
+            version: PROTOCOL_VERSION,
+            process,
+            moves: context.moves.of(node),
+        }
     }
 
     pub(super) fn to_bytes(self) -> Bytes {
@@ -98,6 +113,7 @@ impl Hello {
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.expected);
         out.put_u64_le(self.process);
+        out.put_u64_le(self.moves);
         out.freeze()
     }
 
@@ -120,7 +136,15 @@ impl Hello {
         let node = body.try_get_u64_le()?;
         let cluster = body.try_get_u128_le()?;
         let expected = body.try_get_u64_le()?;
-        Ok(Self { lane, node, cluster, expected, version, process: body.try_get_u64_le()? })
+        Ok(Self {
+            lane,
+            node,
+            cluster,
+            expected,
+            version,
+            process: body.try_get_u64_le()?,
+            moves: body.try_get_u64_le()?,
+        })
     }
 
     /// Checks on the accepting node whether it may communicate with the sender of this hello.
@@ -138,6 +162,8 @@ pub(super) struct Welcome {
     pub(super) node: NodeId,
     pub(super) cluster: u128,
     pub(super) process: u64,
+    /// The sender's [move count](super::newcomer::MoveCounts).
+    pub(super) moves: u64,
 }
 
 impl Welcome {
@@ -146,6 +172,7 @@ impl Welcome {
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
+        out.put_u64_le(self.moves);
         out.freeze()
     }
 
@@ -154,6 +181,7 @@ impl Welcome {
             node: body.try_get_u64_le()?,
             cluster: body.try_get_u128_le()?,
             process: body.try_get_u64_le()?,
+            moves: body.try_get_u64_le()?,
         })
     }
 
@@ -170,13 +198,20 @@ impl Welcome {
 mod tests {
     use super::*;
 
-    const HELLO: Hello =
-        Hello { lane: Lane::Bulk, node: 3, cluster: 77, expected: 1, version: PROTOCOL_VERSION, process: 5 };
+    const HELLO: Hello = Hello {
+        lane: Lane::Bulk,
+        node: 3,
+        cluster: 77,
+        expected: 1,
+        version: PROTOCOL_VERSION,
+        process: 5,
+        moves: 4,
+    };
 
     #[test]
     fn hello_and_welcome_round_trip_and_reject_truncation() {
         assert_eq!(Hello::from_bytes(HELLO.to_bytes()), Ok(HELLO));
-        let welcome = Welcome { node: 1, cluster: u128::MAX, process: 6 };
+        let welcome = Welcome { node: 1, cluster: u128::MAX, process: 6, moves: 2 };
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
         for cut in 0..HELLO.to_bytes().len() {
             assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
@@ -214,13 +249,16 @@ mod tests {
             &[77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], // cluster
             &[1, 0, 0, 0, 0, 0, 0, 0],                          // expected node
             &[5, 0, 0, 0, 0, 0, 0, 0],                          // process
+            &[4, 0, 0, 0, 0, 0, 0, 0],                          // moves
         ]
         .concat();
         assert_eq!(hello.to_bytes(), wire);
         assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
 
-        let welcome = Welcome { node: 1, cluster: 77, process: 6 };
-        let wire = [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes()].concat();
+        let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2 };
+        let wire =
+            [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes(), &2_u64.to_le_bytes()]
+                .concat();
         assert_eq!(welcome.to_bytes(), wire);
         assert_eq!(Welcome::from_bytes(wire.into()), Ok(welcome));
     }
@@ -265,13 +303,13 @@ mod tests {
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
         assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());
-        assert!(Welcome { node: 1, cluster: 78, process: 6 }.accept(&HELLO, 77).is_err());
+        assert!(Welcome { node: 1, cluster: 78, process: 6, moves: 2 }.accept(&HELLO, 77).is_err());
     }
 
     #[test]
     fn the_node_must_be_the_one_expected_if_any() {
         assert_eq!(HELLO.accept(2, 77), Err(HandshakeError::Node { is: 2, expected: 1 }));
         assert!(Hello { expected: 0, ..HELLO }.accept(2, 77).is_ok());
-        assert!(Welcome { node: 2, cluster: 77, process: 6 }.accept(&HELLO, 77).is_err());
+        assert!(Welcome { node: 2, cluster: 77, process: 6, moves: 2 }.accept(&HELLO, 77).is_err());
     }
 }

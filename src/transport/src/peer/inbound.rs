@@ -300,7 +300,12 @@ async fn respond_to_hello(
     frame: PeerFrame,
 ) -> Result<(Hello, ConnectionPurpose), CloseReason> {
     let context = &shared.context;
-    let welcome = Welcome { node: context.node, cluster: context.cluster(), process: context.status.process };
+    let welcome = Welcome {
+        node: context.node,
+        cluster: context.cluster(),
+        process: context.status.process,
+        moves: context.moves.of(context.node),
+    };
     let checked = check_hello(shared, frame, welcome).await;
     let response = match &checked {
         Ok(_) => PeerFrame::control(FrameKind::Welcome, welcome.to_bytes()),
@@ -311,6 +316,9 @@ async fn respond_to_hello(
         }
         Err(HandshakeError::Incumbent(address)) => {
             PeerFrame::control(FrameKind::Incumbent, address.clone().into())
+        }
+        Err(HandshakeError::Outdated { known, .. }) => {
+            PeerFrame { call: *known, ..PeerFrame::control(FrameKind::Outdated, Bytes::new()) }
         }
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };

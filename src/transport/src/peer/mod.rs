@@ -83,7 +83,7 @@ use self::handshake::Hello;
 pub use self::incompatibility::Incompatibility;
 use self::link::CallOrder;
 pub use self::network_backend::Net;
-pub use self::newcomer::Incumbent;
+pub use self::newcomer::NewcomerRefusal;
 use self::options::Tuning;
 pub use self::quarantine::DuplicatedNodes;
 pub use self::responder::Responder;
@@ -194,9 +194,14 @@ impl Transport {
 
     /// Searches for another process with this node's id and cluster id: at `addrs`, and through each peer
     /// that responds at one of them. Returns `None` as soon as all queries have ended without finding one,
-    /// or after `timeout`.
-    pub async fn find_duplicate(&self, addrs: &BTreeSet<String>, timeout: Duration) -> Option<Duplicate> {
-        tokio::time::timeout(timeout, duplicate::find(&self.shared, addrs)).await.ok()?
+    /// or after `timeout`. It ignores processes whose [move count](Self::raise_move_count) is below `moves`.
+    pub async fn find_duplicate(
+        &self,
+        addrs: &BTreeSet<String>,
+        moves: u64,
+        timeout: Duration,
+    ) -> Option<Duplicate> {
+        tokio::time::timeout(timeout, duplicate::find(&self.shared, addrs, moves)).await.ok()?
     }
 
     /// Returns an address for each node that the seed `name` stands for: all addresses of that name in one
@@ -222,6 +227,12 @@ impl Transport {
         self.shared.context.quarantine.own_address.get_or_init(|| address);
     }
 
+    /// Records how often the data directory of a node, which may be this one, has changed its peer address.
+    /// Processes of that node with a lower count are refused from now on, unless they were admitted before.
+    pub fn raise_move_count(&self, node: NodeId, moves: u64) {
+        self.shared.context.moves.raise(node, moves);
+    }
+
     /// Refuses these nodes from now on, in addition to those that the transport detects or learns of.
     pub fn quarantine(&self, nodes: DuplicatedNodes) {
         self.shared.context.quarantine.add(nodes);
@@ -233,13 +244,13 @@ impl Transport {
         self.shared.context.quarantine.nodes.subscribe()
     }
 
-    /// Waits until a member has refused this process, because another one with its id is connected there.
-    /// This process then has no connections any more. Cancel safe.
-    pub async fn refused_as_newcomer(&self) -> Incumbent {
-        let mut changes = self.shared.context.quarantine.incumbent.subscribe();
+    /// Waits until a member has refused this process, because another one has its id. This process then has
+    /// no connections any more. Cancel safe.
+    pub async fn refused_as_newcomer(&self) -> NewcomerRefusal {
+        let mut changes = self.shared.context.quarantine.own_refusal.subscribe();
         loop {
-            if let Some(incumbent) = changes.borrow_and_update().clone() {
-                return incumbent;
+            if let Some(refusal) = changes.borrow_and_update().clone() {
+                return refusal;
             }
             // The wait cannot fail, because `self` owns the sender.
             let _ = changes.changed().await;

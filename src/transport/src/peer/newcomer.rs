@@ -1,13 +1,15 @@
-//! Refuses a second process with the id of a member whose first process is connected and running
-//! (`docs/design/membership.md`).
+//! Refuses a process with the id of a member that has another one (`docs/design/membership.md`).
 //!
 //! A *newcomer* is a process that this node has never admitted. If this node has connections from another
 //! process with the same id, the *incumbent*, it challenges that process before it welcomes the newcomer. A
 //! response proves that both run, so the newcomer is refused before it has sent any call. Silence proves
 //! nothing, so the newcomer is then admitted, and the [quarantine](super::quarantine) excludes both if the
 //! incumbent turns out to be running after all.
+//!
+//! A newcomer whose data directory was left behind by a move is refused even without an incumbent. Its
+//! [move count](MoveCounts) shows that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
@@ -20,13 +22,47 @@ use super::options::{ADMITTED_PROCESSES_MAX, CHALLENGE_TIMEOUT};
 use super::quarantine;
 use super::shared_state::{AcceptedPeer, TransportShared};
 
-/// The other process with this node's id, because of which a member has refused this one.
+/// The reason why a member has refused this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Incumbent {
-    /// Its peer address.
-    pub address: String,
-    /// The member to which it is connected.
-    pub member: NodeId,
+pub enum NewcomerRefusal {
+    /// Another process with this node's id is connected to the member, and responds.
+    Incumbent {
+        /// The member.
+        member: NodeId,
+        /// The peer address of the other process.
+        address: String,
+    },
+    /// This node has moved with another data directory.
+    Outdated {
+        /// The member.
+        member: NodeId,
+        /// The move count of the other directory.
+        moves: u64,
+    },
+}
+
+/// The highest known *move count* of each node, including this one: the number of times that its data
+/// directory has changed its peer address. If a directory is copied for a move, the one that stays behind
+/// keeps the lower count.
+#[derive(Debug, Default)]
+pub(super) struct MoveCounts(Mutex<BTreeMap<NodeId, u64>>);
+
+impl MoveCounts {
+    pub(super) fn of(&self, node: NodeId) -> u64 {
+        self.0.lock().get(&node).copied().unwrap_or(0)
+    }
+
+    pub(super) fn raise(&self, node: NodeId, moves: u64) {
+        let mut counts = self.0.lock();
+        let known = counts.entry(node).or_default();
+        *known = moves.max(*known);
+    }
+
+    /// Refuses a process of a member if its move count is lower than the known one.
+    pub(super) fn check(&self, node: NodeId, claimed: u64) -> Result<(), HandshakeError> {
+        let known = self.of(node);
+        if claimed < known { Err(HandshakeError::Outdated { node, claimed, known }) } else { Ok(()) }
+    }
 }
 
 /// What this node needs to decide on newcomers.
@@ -62,13 +98,17 @@ impl Newcomers {
 /// Decides whether the member that has sent `hello` may connect. Waits only while an incumbent's connection
 /// is open and silent, and for at most [`CHALLENGE_TIMEOUT`].
 pub(super) async fn check(shared: &TransportShared, hello: &Hello) -> Result<(), HandshakeError> {
+    if shared.newcomers.admitted.lock().contains(&hello.process) {
+        return Ok(());
+    }
+    shared.context.moves.check(hello.node, hello.moves)?;
+
     let is_incumbent = |peer: &&AcceptedPeer| {
         peer.node == hello.node
             && peer.process != hello.process
             && shared.context.is_same_cluster(peer.cluster)
     };
-    let has_incumbent = shared.inbound.lock().values().any(|peer| is_incumbent(&peer));
-    if !has_incumbent || shared.newcomers.admitted.lock().contains(&hello.process) {
+    if !shared.inbound.lock().values().any(|peer| is_incumbent(&peer)) {
         return Ok(());
     }
 

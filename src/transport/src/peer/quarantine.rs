@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use super::context::TransportContext;
 use super::frame::{FrameError, FrameKind, PeerFrame};
-use super::newcomer::Incumbent;
+use super::newcomer::NewcomerRefusal;
 use super::shared_state::{AcceptedPeer, TransportShared};
 
 /// The nodes that have run in two processes at once, each with the peer addresses of those processes.
@@ -39,7 +39,7 @@ pub(super) struct Quarantine {
     pub(super) own_address: OnceLock<String>,
     pub(super) nodes: watch::Sender<DuplicatedNodes>,
     /// Set once a member has refused this process as a newcomer.
-    pub(super) incumbent: watch::Sender<Option<Incumbent>>,
+    pub(super) own_refusal: watch::Sender<Option<NewcomerRefusal>>,
 }
 
 /// A process's proof that it was running after a challenge had been sent.
@@ -86,7 +86,9 @@ impl Quarantine {
 /// because this process has been refused as a newcomer.
 pub(super) fn excludes(context: &TransportContext, peer: NodeId) -> bool {
     let quarantine = &context.quarantine;
-    quarantine.contains(peer) || quarantine.contains(context.node) || quarantine.incumbent.borrow().is_some()
+    quarantine.contains(peer)
+        || quarantine.contains(context.node)
+        || quarantine.own_refusal.borrow().is_some()
 }
 
 /// Returns the challenge with this number.
@@ -152,7 +154,7 @@ pub(super) fn record_response(
 pub(super) async fn enforce(shared: Arc<TransportShared>) {
     let context = &shared.context;
     let mut duplicated = context.quarantine.nodes.subscribe();
-    let mut incumbent = context.quarantine.incumbent.subscribe();
+    let mut own_refusal = context.quarantine.own_refusal.subscribe();
 
     loop {
         shared.peers.disconnect(|node| excludes(context, node));
@@ -164,7 +166,7 @@ pub(super) async fn enforce(shared: Arc<TransportShared>) {
         tokio::select! {
             biased;
             _ = duplicated.changed() => {}
-            _ = incumbent.changed() => {}
+            _ = own_refusal.changed() => {}
         }
     }
 }

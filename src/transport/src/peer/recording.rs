@@ -27,16 +27,24 @@ fn kinds(recording: &mut Recording) {
 fn handshakes(recording: &mut Recording) {
     for (name, lane) in [("control", Lane::Control), ("bulk", Lane::Bulk), ("liveness", Lane::Liveness)] {
         // The recorded version is fixed, so that raising the version does not count as a changed format.
-        let hello = Hello { lane, node: 2, cluster: 77, expected: 1, version: PROTOCOL_VERSION, process: 5 };
+        let hello = Hello {
+            lane,
+            node: 2,
+            cluster: 77,
+            expected: 1,
+            version: PROTOCOL_VERSION,
+            process: 5,
+            moves: 4,
+        };
         recording.case("Hello frame", name, show(&Hello { version: 3, ..hello }.to_bytes()));
         assert_eq!(Hello::from_bytes(hello.to_bytes()), Ok(hello));
     }
 
-    let welcome = Welcome { node: 1, cluster: 77, process: 6 };
+    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2 };
     recording.case("Welcome frame", "body", show(&welcome.to_bytes()));
     assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
 
-    let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, is_serving: true };
+    let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, moves: 2, is_serving: true };
     recording.case("Identity frame", "body", show(&identity.to_bytes()));
     assert_eq!(ProcessIdentity::from_bytes(identity.to_bytes()), Ok(identity));
 }

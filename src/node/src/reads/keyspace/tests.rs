@@ -18,6 +18,7 @@ fn metadata() -> ClusterMetadata {
     let resp = None;
     let resp_cluster = None;
     let record = NodeRecord {
+        moves: None,
         http: "h".into(),
         peer: "p".into(),
         zone: String::new(),

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::Hello;
-use super::super::{CallError, Duplicate, Incumbent, Lane, Net, Transport, TransportConfig};
+use super::super::{CallError, Duplicate, Lane, Net, NewcomerRefusal, Transport, TransportConfig};
 use super::harness::*;
 
 const CLUSTER: u128 = HELLO.cluster;
@@ -30,7 +30,7 @@ async fn starting(node: u64, cluster: u128) -> Transport {
 /// Searches at the address of `other`. Fails if the search waits for its timeout.
 async fn find(from: &Transport, other: &Transport) -> Option<Duplicate> {
     let addrs = [other.local_addr().to_string()].into();
-    tokio::time::timeout(LONG, from.find_duplicate(&addrs, 2 * LONG)).await.unwrap()
+    tokio::time::timeout(LONG, from.find_duplicate(&addrs, 0, 2 * LONG)).await.unwrap()
 }
 
 #[tokio::test]
@@ -74,9 +74,9 @@ async fn silent_address_proves_nothing_and_hides_no_duplicate() {
     let silent = silent.local_addr().unwrap().to_string();
     let original = starting(1, CLUSTER).await;
     let copy = starting(1, CLUSTER).await;
-    assert_eq!(copy.find_duplicate(&[silent.clone()].into(), Duration::from_millis(20)).await, None);
+    assert_eq!(copy.find_duplicate(&[silent.clone()].into(), 0, Duration::from_millis(20)).await, None);
     let both = [silent, format!("localhost:{}", original.local_addr().port())].into();
-    assert!(copy.find_duplicate(&both, LONG).await.is_some());
+    assert!(copy.find_duplicate(&both, 0, LONG).await.is_some());
 }
 
 #[tokio::test]
@@ -119,10 +119,31 @@ async fn newcomer_is_refused_before_any_call_while_the_incumbent_responds() {
     let refusal = call(&newcomer, 2, "from the newcomer").await;
 
     assert!(matches!(refusal, Err(CallError::Refused(_))), "{refusal:?}");
-    let expected = Incumbent { address: incumbent.local_addr().to_string(), member: 2 };
+    let expected = NewcomerRefusal::Incumbent { address: incumbent.local_addr().to_string(), member: 2 };
     assert_eq!(newcomer.refused_as_newcomer().now_or_never(), Some(expected));
     assert_eq!(first_call_of(&incumbent).await, "hello");
     assert!(calls.is_empty() && !is_duplicated(1, &witness));
+}
+
+#[tokio::test]
+async fn process_that_a_move_has_left_behind_is_refused_in_both_directions_without_an_incumbent() {
+    let [stray, moved, witness] = [member(1).await, member(1).await, member(2).await];
+    for knowing in [&moved, &witness] {
+        knowing.raise_move_count(1, 1);
+    }
+    let address = stray.local_addr().to_string();
+
+    let called = witness.call_addr(&address, 0, "hello".into(), LONG).await;
+    assert!(matches!(called, Err(CallError::Refused(_))), "{called:?}");
+    assert_eq!(moved.find_duplicate(&[address].into(), 1, LONG).await, None);
+
+    introduce(&stray, 2, &witness);
+    call(&stray, 2, "hello").await.unwrap_err();
+    let expected = NewcomerRefusal::Outdated { member: 2, moves: 1 };
+    assert_eq!(stray.refused_as_newcomer().now_or_never(), Some(expected));
+
+    introduce(&moved, 2, &witness);
+    call(&moved, 2, "hello").await.unwrap();
 }
 
 #[tokio::test]

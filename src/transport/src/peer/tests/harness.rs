@@ -22,8 +22,15 @@ use crate::limits::FRAME_BYTES_MAX;
 pub(super) const LONG: Duration = Duration::from_secs(8);
 
 /// The hello of an unknown node 9 to node 2.
-pub(super) const HELLO: Hello =
-    Hello { lane: Lane::Control, node: 9, cluster: 7, expected: 2, version: PROTOCOL_VERSION, process: 77 };
+pub(super) const HELLO: Hello = Hello {
+    lane: Lane::Control,
+    node: 9,
+    cluster: 7,
+    expected: 2,
+    version: PROTOCOL_VERSION,
+    process: 77,
+    moves: 0,
+};
 
 pub(super) fn any_port() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
@@ -132,7 +139,7 @@ impl Raw {
         assert_eq!(raw.read().await.unwrap().kind, FrameKind::Hello);
         raw.write(PeerFrame::control(
             FrameKind::Welcome,
-            Welcome { node, cluster, process: HELLO.process }.to_bytes(),
+            Welcome { node, cluster, process: HELLO.process, moves: 0 }.to_bytes(),
         ))
         .await;
         raw
