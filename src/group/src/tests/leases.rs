@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_primitives::NodeId;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::LeadershipProof;
+use crate::{LeadershipProof, wire};
 
 /// A key whose value only grows: no read may return less than what was acknowledged before it began.
 #[derive(Debug, Default)]
@@ -77,14 +78,25 @@ async fn leader_revokes_its_lease_before_sending_a_transfer() {
     let leader = rig.leader().await;
     let group = rig.at(leader);
     soon(group.leadership.established()).await.unwrap();
-    let is_valid = || group.reads.leads_by_lease();
-    until("the lease holds", is_valid).await;
-    rig.isolate(leader);
-    let transferee = rig.others(&[leader])[0];
-    group.leadership.raft.trigger().transfer_leader(transferee).await.unwrap();
-    until("the lease is given up", || !is_valid()).await;
-    let (_, age) = group.leadership.acknowledged().expect("no other leader was elected");
-    assert!(age < rig.lease() * 4 / 5, "the lease expired instead of being revoked, after {age:?}");
+
+    // Each voter checks the leader's lease at the moment when the request arrives. It then drops the request,
+    // so that no election can end the lease instead.
+    let voters = rig.others(&[leader]);
+    let (arrivals, mut arrived) = mpsc::channel(voters.len());
+    for &voter in &voters {
+        let (group, arrivals) = (group.clone(), arrivals.clone());
+        rig.filter(voter).drop_if(move |seen| {
+            let is_transfer = seen.service == wire::TRANSFER;
+            if is_transfer {
+                let _ = arrivals.try_send(group.reads.leads_by_lease());
+            }
+            is_transfer
+        });
+    }
+
+    until("the lease holds", || group.reads.leads_by_lease()).await;
+    group.leadership.raft.trigger().transfer_leader(voters[0]).await.unwrap();
+    assert_eq!(soon(arrived.recv()).await, Some(false), "the lease was valid when the request arrived");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
