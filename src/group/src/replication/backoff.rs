@@ -31,7 +31,7 @@ pub(crate) async fn until_back(transport: &Transport, node: NodeId) {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{Ipv4Addr, SocketAddr};
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -43,27 +43,32 @@ mod tests {
     const DOWN: NodeId = 2;
     const LONG: Duration = Duration::from_secs(15);
 
-    async fn transport(node: NodeId) -> Transport {
-        let listen = (Ipv4Addr::LOCALHOST, 0).into();
+    async fn transport(node: NodeId, listen: SocketAddr, net: Net) -> Transport {
         let heartbeat = quorate_transport::limits::HEARTBEAT_DEFAULT;
-        Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
+        let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat }).await.unwrap();
+        transport.serve(Arc::new(Nothing));
+        transport
     }
 
     /// Returns a transport that finds node 2 down.
-    async fn without_peer() -> Transport {
-        let here = transport(1).await;
-        here.serve(Arc::new(Nothing));
+    async fn without_peer(net: Net) -> Transport {
+        let here = transport(1, (Ipv4Addr::LOCALHOST, 0).into(), net).await;
         here.set_peer(DOWN, "127.0.0.1:1");
-        let mut changes = here.watch_health();
-        while here.health(DOWN).is_none_or(|health| health.state != PeerState::Down) {
-            tokio::time::timeout(LONG, changes.changed()).await.expect("it is down").unwrap();
-        }
+        await_state(&here, PeerState::Down).await;
         here
+    }
+
+    /// Waits until the failure detector reports this state for node 2.
+    async fn await_state(here: &Transport, state: PeerState) {
+        let mut changes = here.watch_health();
+        while here.health(DOWN).is_none_or(|health| health.state != state) {
+            timeout(LONG, changes.changed()).await.expect("the state changes").unwrap();
+        }
     }
 
     #[tokio::test]
     async fn backoff_grows_with_downtime() {
-        let here = without_peer().await;
+        let here = without_peer(Net::Tcp).await;
         let mut pauses = Vec::new();
         for _ in 0..4 {
             let started = Instant::now();
@@ -73,18 +78,30 @@ mod tests {
         assert!(pauses[0] >= RECONNECT_BACKOFF && pauses[3] >= 3 * RECONNECT_BACKOFF, "{pauses:?}");
     }
 
-    #[tokio::test]
+    #[cfg(feature = "simulation")]
+    #[tokio::test(start_paused = true)]
     async fn backoff_ends_when_the_node_is_back() {
-        let here = without_peer().await;
-        let there = transport(DOWN).await;
-        there.set_peer(1, &here.local_addr().to_string());
-        there.serve(Arc::new(Nothing));
-        let back = async {
-            while here.health(DOWN).is_some_and(|health| health.state != PeerState::Alive) {
-                until_back(&here, DOWN).await;
-            }
+        let network = quorate_transport::peer::memory_net::MemoryNet::default();
+        let here = without_peer(network.net()).await;
+
+        // After this downtime, only the node's return can end the pause before `RECONNECT_BACKOFF_MAX`.
+        tokio::time::sleep(RECONNECT_BACKOFF_MAX).await;
+        let started = Instant::now();
+        let pause = async {
+            until_back(&here, DOWN).await;
+            started.elapsed()
         };
-        assert!(tokio::time::timeout(LONG, back).await.is_ok(), "{:?}", here.health(DOWN));
+        let comeback = async {
+            tokio::time::sleep(RECONNECT_BACKOFF).await;
+            let there = transport(DOWN, ([10, 0, 0, 2], 1).into(), network.net()).await;
+            there.set_peer(1, &here.local_addr().to_string());
+            await_state(&here, PeerState::Alive).await;
+            (started.elapsed(), there)
+        };
+
+        let (paused_for, (back_after, _there)) = tokio::join!(pause, comeback);
+        assert!(back_after < RECONNECT_BACKOFF_MAX, "{back_after:?}");
+        assert_eq!(paused_for, back_after);
     }
 
     /// A handler that never responds.

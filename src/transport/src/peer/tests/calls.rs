@@ -62,27 +62,6 @@ async fn concurrent_calls_are_not_lost_or_mixed_up() {
 }
 
 #[tokio::test]
-async fn stalled_lane_does_not_block_the_other() {
-    let (handler, mut calls) = collect();
-    let (one, _two) = pair(handler).await;
-    let body = Bytes::from(vec![0; 4 << 20]);
-    let stuck = join_all((0..8).map(|_| one.call(2, Lane::Bulk, 0, body.clone(), LONG)));
-    let responding = async {
-        let mut pending = Vec::new();
-        while let Some((_, body, responder)) = calls.recv().await {
-            if body == "heartbeat" {
-                return responder.send(body);
-            }
-            pending.push(responder);
-        }
-    };
-    tokio::select! {
-        _ = stuck => panic!("the bulk calls must not complete"),
-        (result, ()) = async { tokio::join!(call(&one, 2, "heartbeat"), responding) } => assert!(result.is_ok()),
-    }
-}
-
-#[tokio::test]
 async fn small_call_overtakes_a_large_unordered_one() {
     let (handler, mut calls) = collect();
     let (one, _two) = pair(handler).await;

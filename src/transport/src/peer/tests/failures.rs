@@ -42,28 +42,6 @@ async fn calls_to_a_down_or_unknown_peer_are_not_sent() {
 }
 
 #[tokio::test]
-async fn calls_fail_after_the_dial_timeout_without_a_welcome() {
-    let tuning = Tuning { dial: Duration::from_millis(30), ..Tuning::default() };
-    let one = start_at(1, any_port(), tuning, echo()).await;
-    let _listener = listener_for(&one).await;
-    let short = one.call(2, Lane::Control, 0, Bytes::new(), Duration::from_millis(1));
-    let (short, long) = tokio::join!(short, call(&one, 2, "x"));
-    assert!(not_sent(&short) && not_sent(&long), "{short:?} {long:?}");
-}
-
-#[tokio::test]
-async fn a_call_whose_peer_dies_is_lost_at_once() {
-    let one = start(1, echo()).await;
-    let listener = listener_for(&one).await;
-    let die = async {
-        let mut raw = Raw::welcome(&listener, 2, 0).await;
-        raw.read().await.unwrap();
-    };
-    let (result, ()) = tokio::join!(call(&one, 2, "x"), die);
-    assert!(lost(&result), "{result:?}");
-}
-
-#[tokio::test]
 async fn partly_written_call_is_lost_and_later_calls_are_not_sent() {
     let one = start(1, echo()).await;
     let listener = listener_for(&one).await;
@@ -112,25 +90,6 @@ async fn keepalives_keep_an_idle_connection_open() {
     );
     assert!(one.stats().peers[0].connected, "the other connection was idle longer and stands");
     assert_eq!(one.stats().connects, 2, "and is still the first");
-}
-
-#[tokio::test]
-async fn unused_peer_is_not_redialled_until_called() {
-    let tuning = Tuning { redial_for: Duration::ZERO, ..Tuning::default() };
-    let one = start_at(1, any_port(), tuning, echo()).await;
-    let listener = listener_for(&one).await;
-    let addr = listener.local_addr().unwrap();
-    drop(listener);
-    assert!(not_sent(&call(&one, 2, "x").await));
-    // Once idle, the link makes calls wait for a new connection instead of failing them at once.
-    let _two = start_at(2, addr, Tuning::default(), echo()).await;
-    let again = async {
-        while call(&one, 2, "y").await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(LONG, again).await.unwrap();
-    assert_eq!(one.stats().connects, 1);
 }
 
 #[tokio::test]

@@ -11,4 +11,6 @@ mod narrow_links;
 mod routes;
 #[cfg(feature = "simulation")]
 mod simulated;
+#[cfg(feature = "simulation")]
+mod timing;
 mod tls;
