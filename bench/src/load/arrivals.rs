@@ -87,24 +87,25 @@ impl Pacer {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
-    #[tokio::test]
-    async fn a_closed_loop_begins_at_once_and_ends() {
-        let arrivals = Arrivals::new(Window::from_now(MS, 10 * MS), None).unwrap();
-        let mut starts = Vec::new();
-        let mut batches = 0;
-        loop {
-            arrivals.take(3, &mut starts).await.unwrap();
-            if starts.is_empty() {
-                break;
-            }
-            assert_eq!(starts.len(), 3);
-            batches += 1;
-        }
-        assert!(batches > 0);
+    #[test]
+    fn a_closed_loop_begins_at_once_and_ends() {
+        let taken_at_once = |window| {
+            let mut starts = Vec::new();
+            let arrivals = Arrivals::new(window, None).unwrap();
+            arrivals.take(3, &mut starts).now_or_never().expect("a closed loop never waits").unwrap();
+            starts.len()
+        };
+
+        // The first run is still in its warm-up, and the second is over.
+        let hour = Duration::from_secs(3600);
+        assert_eq!(taken_at_once(Window::from_now(hour, MS)), 3);
+        assert_eq!(taken_at_once(Window::from_now(Duration::ZERO, Duration::ZERO)), 0);
     }
 
     #[tokio::test]

@@ -878,6 +878,24 @@ mod tests {
     }
 
     #[test]
+    fn groups_are_healed_before_more_are_added() {
+        let metadata = ClusterMetadata { adds_groups: true, ..bootstrap(3, 1).initial_metadata() };
+        let node = PlacedNode { zone: String::new(), trust: NodeTrust::Stable };
+        let adds_a_group = |voters| {
+            let placement = Placement {
+                replication_factor: 3,
+                nodes: (1..=3).map(|id| (id, node.clone())).collect(),
+                groups: [(1, PlacedGroup { voters, leader: Some(1), ..PlacedGroup::default() })].into(),
+                sentinel_master: None,
+            };
+            lacks_groups(&metadata, &placement, 2)
+        };
+
+        assert!(!adds_a_group(BTreeSet::from([1, 2])));
+        assert!(adds_a_group(BTreeSet::from([1, 2, 3])));
+    }
+
+    #[test]
     fn only_a_new_group_whose_node_is_lost_is_abandoned() {
         let mut metadata = bootstrap(3, 1).initial_metadata();
         let new = metadata.add_group(3);

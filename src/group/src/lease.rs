@@ -468,8 +468,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn promises_from_before_a_restart_are_honoured() {
         let promises = Arc::new(LeasePromises::new(LEASE, Some(Instant::now() + LEASE)));
+        advance(LEASE - Duration::from_millis(1)).await;
         assert!(promises.permit_vote().is_none());
-        advance(LEASE).await;
+        advance(Duration::from_millis(1)).await;
         assert!(promises.permit_vote().is_some());
     }
 

@@ -4,6 +4,7 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -111,6 +112,7 @@ async fn command_and_its_children_die_with_a_killed_process() {
 #[tokio::test(flavor = "multi_thread")]
 async fn command_of_a_stopped_process_is_killed_when_the_ttl_ends() {
     let cluster = Cluster::single().await;
+    let started = Instant::now();
     let mut job = Job::start(cluster.servers[0].http, &["--ttl=6s"], &format!("{CHILD} echo $$; wait"));
     let stat = format!("/proc/{}/stat", job.line());
 
@@ -118,6 +120,9 @@ async fn command_of_a_stopped_process_is_killed_when_the_ttl_ends() {
     job.signal(Signal::STOP);
     let is_dead = async || std::fs::read_to_string(&stat).unwrap().contains(") Z ").then_some(());
     eventually("the command is killed", is_dead).await;
+
+    // Only a lower bound is checked, because that holds on any machine.
+    assert!(started.elapsed() >= Duration::from_secs(5), "it was killed after {:?}", started.elapsed());
 
     job.signal(Signal::CONT);
     assert_eq!(job.end(), (Some(124), String::new()));

@@ -100,10 +100,15 @@ async fn apply_fails_after_failed_install_until_one_succeeds() {
 
 #[tokio::test]
 async fn state_is_not_dropped_for_an_older_snapshot() {
-    let ((_source_dir, source), (_dir, own)) = (store(), store());
-    let mut leader = replica(&source, 5).await;
-    let mut follower = replica(&own, 5).await;
-    let snapshot = receive_snapshot(&mut leader, &own).await;
-    assert!(follower.begin_live_install(&snapshot).unwrap().is_none());
-    assert_eq!(state(&follower), state(&leader));
+    // The snapshot ends at index 5, so it has nothing new for either follower.
+    for applied in [5, 6] {
+        let ((_source_dir, source), (_dir, own)) = (store(), store());
+        let mut leader = replica(&source, 5).await;
+        let mut follower = replica(&own, applied).await;
+        let before = state(&follower);
+
+        let snapshot = receive_snapshot(&mut leader, &own).await;
+        assert!(follower.begin_live_install(&snapshot).unwrap().is_none(), "at index {applied}");
+        assert_eq!(state(&follower), before);
+    }
 }

@@ -136,14 +136,21 @@ async fn snapshot_reflects_the_state_when_its_builder_was_created() {
 
 #[tokio::test]
 async fn the_newer_of_two_builders_wins_whichever_ends_first() {
-    let (_dir, store) = store();
-    let mut machine = machine(&store);
-    apply(&mut machine, [set(1)]).await.unwrap();
-    let mut older = machine.get_snapshot_builder().await;
-    apply(&mut machine, [set(2)]).await.unwrap();
-    let newer = build(&mut machine).await;
-    assert_eq!(older.build_snapshot().await.unwrap().meta.last_log_id, Some(log_id(1)));
-    assert_eq!(current(&mut machine).await.meta, newer.meta);
+    for order in [[1, 2], [2, 1]] {
+        let (_dir, store) = store();
+        let mut machine = machine(&store);
+        let mut builders = Vec::new();
+        for index in [1, 2] {
+            apply(&mut machine, [set(index)]).await.unwrap();
+            builders.push(machine.get_snapshot_builder().await);
+        }
+
+        for index in order {
+            let built = builders[index as usize - 1].build_snapshot().await.unwrap();
+            assert_eq!(built.meta.last_log_id, Some(log_id(index)));
+        }
+        assert_eq!(current(&mut machine).await.meta.last_log_id, Some(log_id(2)), "{order:?}");
+    }
 }
 
 #[tokio::test]

@@ -415,7 +415,7 @@ fn going_from_six_to_five_to_six_nodes_adds_no_groups() {
 }
 
 #[test]
-fn groups_are_healed_before_more_are_added() {
+fn placement_is_not_healed_while_a_group_lacks_a_voter_or_is_stuck() {
     let mut cluster = placement(&[""; 6], &[&[1, 2]]);
     assert!(!cluster.is_healed());
     settle(&mut cluster);

@@ -209,10 +209,13 @@ fn volatile_policy_spares_persistent_keys_and_locks() {
 #[test]
 fn volatile_ttl_evicts_earliest_expiry_time_first() {
     let mut cache = Cache::new(EvictionPolicy::VolatileTtl, 50);
-    for key in 0..60 {
+
+    // A higher key expires earlier. The keys are shuffled, so that no order of age selects the same ones.
+    for key in (0..60).map(|nth| nth * 7 % 60) {
         cache.set(&format!("{key}"), Expiry::AfterMs(10_000_000 - 1_000 * key), Condition::None);
     }
-    assert!((0..40).all(|key| cache.has(&format!("{key}"))));
+    let evicted: Vec<u64> = (0..60).filter(|key| !cache.has(&format!("{key}"))).collect();
+    assert!(evicted.len() >= 9 && evicted.iter().all(|&key| key >= 40), "{evicted:?}");
 }
 
 #[test]

@@ -1,20 +1,42 @@
 //! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
 
+use std::net::SocketAddr;
+
 use quorate_commands::limits::RESP_ARGUMENTS_MAX;
 use quorate_redis_server::limits::RESP_SERVER_ARGUMENTS_MAX;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Redis, request};
+
+/// Sends `bytes` as the whole input of a connection, and returns the output. The server has handled all input
+/// by then, because it has closed the connection.
+async fn output_of(addr: SocketAddr, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(bytes).await.unwrap();
+    stream.shutdown().await.unwrap();
+
+    let mut output = String::new();
+    stream.read_to_string(&mut output).await.unwrap();
+    output
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_command_has_no_effect() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
-    let command = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n";
-    for end in 0..command.len() {
-        let mut half = Redis::connect(addr).await;
-        half.send(&command[..end]).await;
+    let mut redis = Redis::connect(addr).await;
+
+    for command in [&request("SET k value")[..], b"SET k value\r\n"] {
+        for end in 0..command.len() {
+            assert_eq!(output_of(addr, &command[..end]).await, "", "after {end} bytes");
+            assert_eq!(redis.call("EXISTS k").await, ":0", "after {end} bytes");
+        }
+
+        // The complete command is executed, so the end of the input alone does not explain the missing key.
+        output_of(addr, command).await;
+        assert_eq!(redis.call("DEL k").await, ":1");
     }
-    assert_eq!(Redis::connect(addr).await.call("EXISTS k").await, ":0");
     cluster.stop().await;
 }
 

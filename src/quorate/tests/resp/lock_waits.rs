@@ -1,5 +1,7 @@
 //! The wait for a lock or a fill lease ends with its connection, like that of `BLPOP`.
 
+use std::time::{Duration, Instant};
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -110,7 +112,10 @@ async fn wait_ends_at_its_timeout_or_with_client_unblock() {
     let mut waiter = Redis::connect(cluster.servers[0].resp).await;
 
     for (wait, busy) in [(WAIT_FOR_LOCK, "nil"), (WAIT_FOR_LEASE, "[nil, nil]")] {
-        assert_eq!(waiter.call(&wait.replace("WAIT 60000", "WAIT 20")).await, busy);
+        // Only a lower bound is checked, because that holds on any machine.
+        let started = Instant::now();
+        assert_eq!(waiter.call(&wait.replace("WAIT 60000", "WAIT 200")).await, busy);
+        assert!(started.elapsed() >= Duration::from_millis(150), "{wait}: {:?}", started.elapsed());
 
         for (reason, expected) in [("TIMEOUT", busy), ("ERROR", "-UNBLOCKED")] {
             waiter.send(&[request(wait), request("PING")].concat()).await;

@@ -250,7 +250,11 @@ mod tests {
             // A time stands for the last millisecond of its second.
             assert_eq!(parse_time(text).unwrap(), UnixTime::from_ms(1_000_000_000_999));
         }
-        assert!(parse_time("2h").unwrap() < wall_ms().minus_ms(3_600_000));
+
+        // A duration counts back from a moment between these two readings of the clock.
+        let (before, parsed, after) = (wall_ms(), parse_time("2h").unwrap(), wall_ms());
+        assert!((before..=after).contains(&parsed.plus_ms(2 * 3_600_000)), "{parsed:?} at {before:?}");
+
         for text in ["2001-09-09T01:46:40", "2001-02-30T01:46:40Z", "2001-09-09T01:46Z", "2001", ""] {
             assert!(parse_time(text).is_err(), "{text}");
         }
