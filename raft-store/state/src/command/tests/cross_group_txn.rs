@@ -1,5 +1,7 @@
 //! Tests of cross-group commits, from the perspective of one group.
 
+use std::collections::BTreeSet;
+
 use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
 use quorate_primitives::time::GroupTime;
 
@@ -111,6 +113,54 @@ fn locked_key_expires_only_after_unlock() {
     assert!(fixture.0.view().key_set_undecided_since(fixture.0.time_ms()).is_some(), "so does a count");
     fixture.run(finish(true));
     assert_eq!((fixture.0.get(&k()), fixture.0.stats().keys), (Lookup::Miss, 0));
+}
+
+/// A dry run predicts what a command does on the map, so it must find the same keys.
+#[test]
+fn locked_key_does_not_expire_in_a_dry_run() {
+    let mut fixture = Fixture::new();
+    fixture.run(set_full("brief", Content::Octets, Expiry::AfterMs(20), Condition::None));
+    fixture.run(prepare(vec![get(k())]));
+    fixture.0.apply(&arbitrary::packed(60_000, 0, &[])).unwrap();
+
+    let scratch = fixture.0.scratch_copy(&[&k()].into());
+    assert_eq!(scratch.get(&k()), Lookup::Hit(fixture.entry()));
+}
+
+#[test]
+fn scans_wait_only_for_transactions_that_change_a_key() {
+    let undecided_since = |Fixture(map): &Fixture| {
+        [map.view().key_set_undecided_since(map.time_ms()), map.txns().undecided_since_any()]
+    };
+    let mut fixture = Fixture::new();
+    fixture.run(set("old"));
+    fixture.run(prepare(vec![get(k())]));
+    let read_at = fixture.0.time_ms();
+    assert_eq!(undecided_since(&fixture), [None; 2], "the transaction only reads");
+
+    // One write suffices, even if the transaction only reads its other keys.
+    let write = Command::Delete(Delete { key: other(), condition: Condition::None });
+    fixture.run(Command::Prepare(Prepare::lock(TxnId(8), txn(vec![get(k()), write]))));
+    assert_eq!(undecided_since(&fixture), [Some(fixture.0.time_ms()); 2]);
+
+    // After a flush, the end of the first transaction removes the key that it has read.
+    fixture.run(Command::Flush(Flush::all_slots(Some(0))));
+    assert_eq!(undecided_since(&fixture), [Some(read_at); 2]);
+}
+
+/// A node uses these keys to refuse the scans that a stalled transaction would block, and to report the keys
+/// that a recovery affects.
+#[test]
+fn transaction_lists_its_own_locked_keys_until_it_finishes() {
+    let keys_of = |Fixture(map): &Fixture, id| map.txns().keys_of(id).cloned().collect::<BTreeSet<Key>>();
+    let mut fixture = Fixture::new();
+    fixture.run(prepare(vec![set("new"), get(other())]));
+    fixture.run(Command::Prepare(Prepare::lock(TxnId(8), txn(vec![get(other())]))));
+    assert_eq!(keys_of(&fixture, ID), [k(), other()].into());
+
+    fixture.run(finish(true));
+    assert_eq!(keys_of(&fixture, ID), BTreeSet::new());
+    assert_eq!(keys_of(&fixture, TxnId(8)), [other()].into());
 }
 
 #[test]
