@@ -363,3 +363,166 @@ fn vote_behind_a_stalled_append_uses_the_space_that_is_kept_free() {
     assert!(wal.flush());
     assert_eq!(stored_vote(&wal, 1), Some(vec![9]));
 }
+
+/// A group that waits for capacity in the queue could not take the snapshot that frees disk space.
+#[test]
+fn stalled_append_releases_its_queue_capacity_once() {
+    let (disk, mut wal, acknowledged) = full_wal(3);
+    let append = LogChange::Append { group: 1, entries: vec![entry(acknowledged + 1, 100)], deferred: false };
+    let cost = append.cost();
+    wal.change(append).unwrap();
+    assert_eq!(wal.flush_and_count_released(), cost);
+
+    disk.set_capacity(None);
+    assert_eq!(wal.flush_and_count_released(), 0);
+    assert!(wal.memory.lock().waiting.is_empty());
+}
+
+/// No later operation may come to repeat the update, because all groups may be waiting for space.
+#[test]
+fn purge_frees_space_even_if_the_end_record_first_finds_the_disk_full() {
+    let (disk, mut wal, acknowledged) = full_wal(3);
+    let before = disk.operations();
+    wal.flush();
+    let attempt_operations = disk.operations() - before;
+
+    // The next flush also begins with an attempt to create a segment. It then writes and syncs the purge, and
+    // the operation after that renames the end record.
+    wal.change(LogChange::Purge { group: 1, upto: id(acknowledged - 1, 1) }).unwrap();
+    disk.fault_at(attempt_operations + 2, Fault::Fail(std::io::ErrorKind::StorageFull));
+    wal.flush();
+    assert!(wal.flush(), "the purged segments were never released");
+}
+
+/// Stalls the log with an append that is larger than its disk.
+fn stall(wal: &mut TestWal, disk: &FaultyDisk) {
+    disk.set_capacity(Some(disk.used()));
+    wal.append(3, vec![entry(0, 20 * SEGMENT)]);
+    assert!(!wal.flush() && wal.supply.full().is_some());
+}
+
+fn write(wal: &mut TestWal, group: u32, indexes: std::ops::Range<u64>) {
+    for index in indexes {
+        wal.append(group, vec![entry(index, 100)]);
+        assert!(wal.flush());
+    }
+}
+
+fn purge(wal: &mut TestWal, group: u32, index: u64) {
+    wal.change(LogChange::Purge { group, upto: id(index, 1) }).unwrap();
+    assert!(wal.flush());
+}
+
+fn has_relocated(wal: &TestWal) -> bool {
+    wal.memory.lock().stats.relocated_bytes > 0
+}
+
+#[test]
+fn stalled_log_does_not_relocate_within_its_only_segment() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 1, 0..1);
+    stall(&mut wal, &disk);
+    assert!(!has_relocated(&wal));
+}
+
+#[test]
+fn relocation_on_a_full_disk_leaves_space_for_a_vote() {
+    let mut relocated = Vec::new();
+
+    // The idle group's entry ranges from one that fits easily to one that exceeds the free space.
+    for len in (0..800).step_by(16) {
+        let disk = FaultyDisk::default();
+        let mut wal = TestWal::open(&disk).unwrap();
+        wal.append(2, vec![entry(0, len)]);
+        write(&mut wal, 1, 0..1);
+        wal.append(1, vec![entry(1, 3 * SEGMENT / 4)]);
+        assert!(wal.flush());
+        purge(&mut wal, 1, 1);
+        assert_eq!(wal.segments(), 2);
+
+        stall(&mut wal, &disk);
+        relocated.push(has_relocated(&wal));
+        wal.change(vote(7, 1)).unwrap();
+        wal.flush();
+        assert_eq!(stored_vote(&wal, 7), Some(vec![1]), "after an entry of {len} bytes");
+    }
+    assert!(relocated.contains(&true) && relocated.contains(&false), "{relocated:?}");
+}
+
+/// Returns a log that begins with some entries of the idle group 2. Its disk has space for eight segments,
+/// and compaction begins only with the last of them.
+fn log_with_idle_group(disk: &FaultyDisk, idle_entries: u64) -> TestWal {
+    disk.set_capacity(Some(8 * SEGMENT));
+    let mut wal = TestWal::open_with(disk, WalOptions { segments_max: 7, ..OPTIONS }).unwrap();
+    write(&mut wal, 2, 0..idle_entries);
+    wal
+}
+
+/// Returns such a log on a disk that is full, although the active segment has space. Only the idle group has
+/// live entries.
+fn pinned_log_on_a_full_disk(disk: &FaultyDisk, idle_entries: u64) -> TestWal {
+    let mut wal = log_with_idle_group(disk, idle_entries);
+    let mut next = 0;
+    while wal.supply.full().is_none() {
+        write(&mut wal, 1, next..next + 1);
+        next += 1;
+    }
+    purge(&mut wal, 1, next - 1);
+    assert!(!has_relocated(&wal));
+    wal
+}
+
+/// A copy of many entries would use up the space that is left for appends.
+#[test]
+fn only_a_sparse_segment_is_compacted_while_the_disk_is_full() {
+    let mut sparse = pinned_log_on_a_full_disk(&FaultyDisk::default(), 1);
+    while sparse.compact() {}
+    assert_eq!(sparse.segments(), 1);
+
+    let disk = FaultyDisk::default();
+    let mut dense = pinned_log_on_a_full_disk(&disk, 5);
+    while dense.compact() {}
+    assert!(!has_relocated(&dense));
+
+    disk.set_capacity(None);
+    dense.writer.retry(&dense.memory);
+    while dense.compact() {}
+    assert_eq!(dense.segments(), 1);
+}
+
+#[test]
+fn stalled_appends_do_not_wait_for_the_space_that_compaction_needs() {
+    let disk = FaultyDisk::default();
+    let mut wal = log_with_idle_group(&disk, 3);
+    let acknowledged = fill(&mut wal);
+    wal.append(3, vec![entry(0, 1100)]);
+
+    // The purge makes the oldest segment sparse, but its live entries do not fit into the reserve.
+    wal.change(LogChange::Purge { group: 1, upto: id(acknowledged - 1, 1) }).unwrap();
+    assert!(!wal.flush() && !has_relocated(&wal));
+
+    // One more segment has space for the stalled appends, but not for those entries too.
+    disk.set_capacity(Some(9 * SEGMENT));
+    assert!(wal.flush());
+}
+
+#[test]
+fn shrinking_pauses_while_the_disk_is_full() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 2, 0..5);
+    write(&mut wal, 1, 0..16);
+    purge(&mut wal, 1, 15);
+
+    // The log moves to its preallocated segment, and then finds no space for another one.
+    disk.set_capacity(Some(disk.used()));
+    wal.memory.lock().shrink_requested = true;
+    while wal.compact() {}
+    assert!(wal.supply.full().is_some() && !has_relocated(&wal));
+
+    disk.set_capacity(None);
+    wal.writer.retry(&wal.memory);
+    while wal.compact() {}
+    assert_eq!(wal.segments(), 1);
+}

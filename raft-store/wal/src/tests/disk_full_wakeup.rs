@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::harness::{OPTIONS, TestWal, entry};
 use crate::disk::DiskFile;
+use crate::operation::LogChange;
 use crate::preallocate::{Preallocator, SegmentSource};
 use crate::segment::{Retired, SegmentPool, ZeroFill};
 use crate::segment_thread::{InlineSource, SegmentThread};
@@ -59,6 +60,21 @@ fn wakeup_before_wait_is_not_lost() {
         }
     }
     assert!(rig.segments() > 3, "the log never switched segments");
+}
+
+/// The disk is only slow here, so the queue's capacity must keep limiting the appends that wait.
+#[test]
+fn append_that_waits_for_a_late_segment_keeps_its_queue_capacity() {
+    let late =
+        |inline, memory| -> Box<dyn SegmentSource> { Box::new(LateSource { inline, ready: None, memory }) };
+    let mut rig = TestWal::open_with_source(&FaultyDisk::default(), OPTIONS, late).unwrap();
+
+    // The entry does not fit into the first segment.
+    let entries = vec![entry(0, OPTIONS.segment_bytes as usize)];
+    let append = LogChange::Append { group: 1, entries, deferred: false };
+    let cost = append.cost();
+    rig.change(append).unwrap();
+    assert_eq!([rig.flush_and_count_released(), rig.flush_and_count_released()], [0, cost]);
 }
 
 #[test]

@@ -198,6 +198,14 @@ impl TestWal {
         self.acknowledged.load(Ordering::SeqCst) == waiting && self.memory.lock().failure.is_none()
     }
 
+    /// Flushes the pending operations. Returns the bytes of the queue's capacity that this has released.
+    pub(super) fn flush_and_count_released(&mut self) -> usize {
+        let completions = self.writer.flush(&self.memory);
+        let released = completions.charged;
+        completions.complete();
+        released
+    }
+
     /// Runs one compaction step. Returns whether there is more to do.
     pub(super) fn compact(&mut self) -> bool {
         self.writer.compact(&self.memory).complete();
