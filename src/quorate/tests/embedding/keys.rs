@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::http::Method;
-use quorate_embed::client::{ApiRequest, AttemptKind, Outcome, ProblemType};
+use quorate_embed::client::{ApiRequest, AttemptKind, AttemptResult, Outcome, ProblemType};
+use tokio::runtime::Handle;
 
 use super::{ANY_PORT, builder, ready, text, with_listeners};
 use crate::support::{Client, Redis, eventually};
@@ -68,6 +69,30 @@ async fn library_and_clients_share_values_and_namespaces() {
     assert_eq!(text(&users, "ann").await, r#"{"age":7}"#);
     assert!(client.get("ann").await.unwrap().is_none());
 
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn create_namespace_keeps_the_settings_of_an_existing_one() {
+    const PATH: &str = "/v1/namespaces/users";
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let node = ready(with_listeners(builder(dir.path()))).await;
+    let addr = node.http_addr().unwrap();
+    let keys_max = async || Client::new(addr).get(PATH).await.json(200)["settings"]["keys_max"].clone();
+
+    // The hook runs within the call, so another client creates the namespace just after it was found missing.
+    let overtaken = node.client().on_attempt(move |attempt| {
+        if attempt.result == AttemptResult::Status(404) {
+            let create = async { Client::new(addr).put(PATH, r#"{"keys_max": 7}"#).await.json(200) };
+            tokio::task::block_in_place(|| Handle::current().block_on(create));
+        }
+    });
+    overtaken.create_namespace("users").await.unwrap();
+    assert_eq!(keys_max().await, 7);
+
+    // This call finds the namespace.
+    node.client().create_namespace("users").await.unwrap();
+    assert_eq!(keys_max().await, 7);
     node.shutdown().await.unwrap();
 }
 
