@@ -21,7 +21,9 @@ jobs:
       matrix:
         include:
           - {name: lints, cache: lints, steps: format|scripts|collect|glossary|clippy|rustdoc}
-          - {name: tests, cache: tests, steps: build|test|shared-build|book-examples|proxies-and-clients|http-clients}
+          - name: tests
+            cache: tests
+            steps: build|test|shared-build|book-examples|system-calls|proxies-and-clients|http-clients
           - {name: slow tests, cache: tests, steps: slow-tests}
     uses: ./.github/workflows/checks.yml
     with:
