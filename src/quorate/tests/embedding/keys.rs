@@ -84,7 +84,10 @@ async fn create_namespace_keeps_the_settings_of_an_existing_one() {
     let overtaken = node.client().on_attempt(move |attempt| {
         if attempt.result == AttemptResult::Status(404) {
             let create = async { Client::new(addr).put(PATH, r#"{"keys_max": 7}"#).await.json(200) };
-            tokio::task::block_in_place(|| Handle::current().block_on(create));
+
+            // This blocks only the test's own thread. The node runs on the workers.
+            let runtime = Handle::current();
+            std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create)).join().unwrap());
         }
     });
     overtaken.create_namespace("users").await.unwrap();
