@@ -184,6 +184,13 @@ impl Coordinator {
                     return Ok(rejected(group, Rejection::NotOwner));
                 }
                 Failure::Moving(group) => self.router.await_move(group, deadline).await?,
+                // The group was removed while the request waited for a round. The next attempt finds the new
+                // owners of its slots.
+                Failure::Leaderless(group, _)
+                    if matches!(work, Work::Shared(_)) && self.router.is_removed(group) =>
+                {
+                    self.router.await_move(group, deadline).await?
+                }
                 Failure::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
             }
 

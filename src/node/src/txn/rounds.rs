@@ -251,7 +251,15 @@ impl Coordinator {
         let fault = match &failure {
             Failure::Leaderless(group, error) => {
                 self.exclude_group(*group, error);
-                return self.queue.put_back(round);
+
+                // The group's requests get their response here. The exclusion of a removed group ends at
+                // once, so from the queue they would enter one failing round after the other without a pause.
+                let (failed, others): (Vec<_>, Vec<_>) =
+                    round.into_iter().partition(|request| request.shares.contains_key(group));
+                for request in failed {
+                    request.respond(Err(failure.clone()));
+                }
+                return self.queue.put_back(others);
             }
             Failure::Conflict(_) => {
                 for request in &mut round {
