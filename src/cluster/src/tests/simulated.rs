@@ -360,6 +360,11 @@ fn name_with_all_addresses_forms_one_cluster_even_if_each_node_expects_one() {
     cluster.until(|nodes| nodes.iter().all(Simulated::is_ready));
     let ids = cluster.cluster_ids();
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+
+    // A node that took the name for one seed would have bootstrapped alone, and the others would have joined
+    // it only because the name's first address is the same for all.
+    let membership = cluster.nodes[0].node.storage().identity.lock().identity.cluster.clone().unwrap();
+    assert_eq!(membership.bootstrap.unwrap().initial_nodes.len(), 3);
 }
 
 #[test]
