@@ -228,11 +228,13 @@ impl AddressDiscovery {
             let identity = &self.storage.identity.lock().identity;
             Some(identity.address.moves()).filter(|&moves| moves > 0 && identity.original.is_none())
         };
+
         let current = |metadata: &ClusterMetadata| {
             let record = metadata.nodes.get(&self.storage.id);
             record.is_none_or(|me| me.spec(self.storage.id) == self.me && me.moves >= moves)
         };
         let is_member = |metadata: &ClusterMetadata| metadata.nodes.contains_key(&self.storage.id);
+
         let is_published = match metadata {
             Some(metadata) if current(metadata) => Ok(is_member(metadata)),
             _ => {
@@ -249,6 +251,7 @@ impl AddressDiscovery {
                 update.await
             }
         };
+
         match is_published {
             Ok(true) => self.record_own_address(),
             Ok(false) => {}

@@ -127,6 +127,7 @@ impl Hello {
         if !SUPPORTED_VERSIONS.contains(&version) {
             return Err(HandshakeError::Version { theirs: version });
         }
+
         let lane = match body.try_get_u8()? {
             0 => Lane::Control,
             1 => Lane::Bulk,

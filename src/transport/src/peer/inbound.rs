@@ -307,6 +307,7 @@ async fn respond_to_hello(
         moves: context.moves.of(context.node),
     };
     let checked = check_hello(shared, frame, welcome).await;
+
     let response = match &checked {
         Ok(_) => PeerFrame::control(FrameKind::Welcome, welcome.to_bytes()),
         Err(HandshakeError::Duplicated(node))
@@ -322,6 +323,7 @@ async fn respond_to_hello(
         }
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
+
     stream.write_all(&response.to_bytes()).await?;
     stream.flush().await?;
     Ok(checked?)

@@ -62,7 +62,7 @@ fn statuses(recording: &mut Recording) {
     });
     let first = status.clone();
 
-    // One sample cannot tell three flags apart.
+    // One sample cannot distinguish three flags.
     status["flags"]["is_stalled"] = false.into();
     status["links"]["2"]["is_monitored"] = false.into();
     recording.binary::<Status>("Status frame", &[first, status]);
