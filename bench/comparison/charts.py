@@ -1,7 +1,6 @@
 """Draws the README's charts as SVG. A chart has a column for each system and a row of bars for each result.
 
-The results come from the record of a benchmark run (see record.py). A profile is the disk and network under which they
-were measured: `local` is the machine as it is, and `emulated` adds the delays of a cloud.
+The results come from the record of a benchmark run (see record.py). machines.py defines the profiles.
 """
 
 from dataclasses import replace
@@ -10,7 +9,7 @@ from statistics import median
 
 from . import scaling, tables
 from .failover import HTTP_SUFFIX, WRITES_PER_SECOND
-from .systems import FSYNC, NO_PERSISTENCE
+from .systems import FSYNC, NO_PERSISTENCE, WAIT
 from .workloads import CONNECTIONS
 
 # The chart of throughput shows these workloads, and also the one that is worst for Quorate.
@@ -200,27 +199,36 @@ def performance(record, profile):
     heading = f"Latency at {record.header['settings']['rate']:,} requests per second (lower is better)"
     chart.section(heading, table_rows(record, tables.LATENCIES, latencies, systems, milliseconds), shared_scale=True)
 
-    servers = "All but the single Valkey" if NO_PERSISTENCE in systems else "All systems"
-    protocol = " etcd always uses gRPC." if shows(systems, "etcd") else ""
+    acknowledgements = ["Quorate and etcd acknowledge a write when two servers have it on disk."]
+    if WAIT in systems:
+        acknowledgements.append("With WAIT, Valkey has it on one disk and in a replica's memory.")
+    if shows(systems, "etcd"):
+        acknowledgements.append("etcd always uses gRPC.")
     is_marked = any(tables.pause_mark(record, system, row) for system in systems for row in latencies)
     return chart.svg(
         [
-            f"{profile.capitalize()} disk and network, with {tables.conditions(record, profile)}. "
-            "Each throughput has its own scale.",
-            f"{servers} acknowledge a write when two servers have it on disk.{protocol}",
+            f"The {profile} profile, with {tables.conditions(record, profile)}. Each throughput has its own scale.",
+            " ".join(acknowledgements),
             *([f"{tables.PAUSE_MARK} Pauses of the machine affected this percentile."] if is_marked else []),
             source(record, systems),
         ]
     )
 
 
+def with_client(system):
+    """Returns the name of a system in the failover trials, followed by that of its client."""
+    if system.endswith(HTTP_SUFFIX):
+        return system
+    return f"{system}, {'gRPC' if system.startswith('etcd') else 'ioredis'}"
+
+
 def failover(record):
     """Returns the chart of failovers, or None if the record has none."""
     if not (systems := tables.PAUSES.systems(record)):
         return None
-    systems.sort(key=lambda system: not system.endswith(HTTP_SUFFIX))
-    headings = [(system if system.endswith(HTTP_SUFFIX) else f"{system}, ioredis").split(", ") for system in systems]
-    title = "Failover of Quorate, and of Valkey with Sentinel"
+    systems.sort(key=lambda system: (not system.endswith(HTTP_SUFFIX), system.startswith("Valkey")))
+    headings = [with_client(system).split(", ") for system in systems]
+    title = "Failover of Quorate, of etcd, and of Valkey with Sentinel"
     chart = Chart(title, systems, label_width=FAILOVER_LABEL_WIDTH, headings=headings)
     for heading, table, label in (
         ("Longest pause after a fault of the primary (median)", tables.PAUSES, "{:.2f} s"),
@@ -234,23 +242,12 @@ def failover(record):
     partition = "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost."
     return chart.svg(
         [
-            f"Lower is better. ioredis in Sentinel mode, or Quorate's Node.js client, sends {WRITES_PER_SECOND} writes "
-            "per second to the node that fails.",
+            f"Lower is better. A Node.js client sends {WRITES_PER_SECOND} writes per second to the node that fails, or "
+            "with etcd to all members.",
             *([partition] if shows(systems, "Valkey") else []),
             source(record, systems),
-            *(
-                f"{later_columns(record, run, systems)}: {source(run, run.header['systems'])}"
-                for run in record.later_runs()
-            ),
         ]
     )
-
-
-def later_columns(record, run, systems):
-    """Names the columns of an appended run, and warns if its machine differs from that of the others."""
-    numbers = [str(number) for number, system in enumerate(systems, 1) if system in run.header["systems"]]
-    is_same_cpu = run.header["machines"][0]["cpu"] == record.header["machines"][0]["cpu"]
-    return f"Column{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}{'' if is_same_cpu else ', on another CPU'}"
 
 
 def throughput_by_nodes(record, profile):

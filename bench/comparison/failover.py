@@ -2,7 +2,7 @@
 
 For each fault, `measure` returns the client's metrics, such as its longest pause and its errors, and the number of
 acknowledged writes that were lost. The primary is the server to which the Sentinels direct clients. Quorate's nodes
-serve the Sentinel protocol themselves.
+serve the Sentinel protocol themselves. In etcd, it is the leader.
 """
 
 import json
@@ -22,8 +22,8 @@ FAULTS = {
     "stop": "Stopped gracefully",
 }
 DEFAULT_FAULTS = ["kill", "pause", "partition"]
-# ioredis in Sentinel mode, and the HTTP client of Quorate's Node.js package.
-CLIENTS = ["ioredis", "http"]
+# ioredis in Sentinel mode, the HTTP client of Quorate's Node.js package, and a Node.js client for etcd's gRPC API.
+CLIENTS = ["ioredis", "http", "grpc"]
 HTTP_SUFFIX = ", HTTP client"
 SIGNALS = {"kill": "SIGKILL", "pause": "SIGSTOP", "stop": "SIGTERM"}
 WRITES_PER_SECOND = 500
@@ -32,7 +32,6 @@ BEFORE_FAULT_S = 0.6
 # How long the load continues after the first write to a new primary, and then after the fault has been
 # undone.
 AFTER_FAILOVER_S, AFTER_HEALING_S = 0.5, 1
-KEYS_PER_MGET = 1000
 
 
 def system_name(system, client_name):
@@ -43,7 +42,7 @@ def system_name(system, client_name):
 def measure(machines, system, fault, client_name):
     system.start()
     victim = system.agreed_primary()
-    start_client = start_http_client if client_name == "http" else start_ioredis
+    start_client = {"ioredis": start_ioredis, "http": start_http_client, "grpc": start_grpc}[client_name]
     client = start_client(machines, system, victim)
     wait_until("the first acknowledged write", lambda: acknowledging_hosts(client), [client])
     # The random part keeps the fault from always having the same phase in a Sentinel's one-second period.
@@ -81,6 +80,11 @@ def start_http_client(machines, system, victim):
     return machines.client.start("client", "node", "../http-failover.js", WRITES_PER_SECOND, *endpoints)
 
 
+def start_grpc(machines, system, victim):
+    arguments = (WRITES_PER_SECOND, system.hosts[victim], *system.endpoints(system.protocol))
+    return machines.client.start("client", "node", "../etcd-failover.js", *arguments)
+
+
 def acknowledging_hosts(client):
     """Returns the servers that have acknowledged the client's writes, in order. The client prints each change."""
     return client.call("output").splitlines()
@@ -113,9 +117,5 @@ def count_lost(system, acknowledged):
 
 
 def count_missing(system, acknowledged):
-    primary, missing = system.agreed_primary(), 0
-    for start in range(0, len(acknowledged), KEYS_PER_MGET):
-        numbers = acknowledged[start : start + KEYS_PER_MGET]
-        values = system.query(primary, "MGET", *(f"write:{number}" for number in numbers))
-        missing += sum(value != str(number) for number, value in zip(numbers, values))
-    return missing
+    values = system.read([f"write:{number}" for number in acknowledged])
+    return sum(value != str(number) for number, value in zip(acknowledged, values, strict=True))

@@ -22,10 +22,9 @@ SOURCE = Path(__file__).parent
 CLEANUP_TIMEOUT_S = 60
 # This allows for a second election among Valkey's Sentinels.
 WAIT_TIMEOUT_S = 40
-# A profile is the disk and network under which a benchmark runs. "local" uses the machine as it is.
-# "emulated" resembles a cloud: it delays the servers' syncs, and delays all packets through relay.py.
+# A profile is the network under which a benchmark runs. "local" uses the machine as it is, and "emulated" delays all
+# packets through relay.py, as between availability zones.
 PROFILES = ("local", "emulated")
-EMULATED_SYNC_S = 0.001
 # Jumbo frames, as in the networks of cloud providers.
 EMULATED_MTU = 9000
 
@@ -35,8 +34,6 @@ class Machine:
         """`launch` converts a command into one that runs it on the machine."""
         self.name = name
         self.address = None
-        # The program and options under which servers run, if their syncs are slowed.
-        self.server_prefix = []
         source = (SOURCE / "agent.py").read_bytes()
         command = launch(["python3", "-c", f"import sys; exec(sys.stdin.buffer.read({len(source)}))", data_dir])
         # In its own session, the agent does not receive the terminal's Ctrl-C before it can be shut down in order.
@@ -62,12 +59,6 @@ class Machine:
     def start(self, name, *command, files=None):
         self.call("start", name, [str(argument) for argument in command], files or {})
         return Process(self, name, command)
-
-    def start_server(self, name, *command, files=None):
-        return self.start(name, *self.server_prefix, *command, files=files)
-
-    def sync_seconds(self):
-        return float(self.run(*self.server_prefix, "python3", "probe.py", "sync"))
 
     def close(self):
         with suppress(BrokenPipeError):
@@ -110,20 +101,12 @@ class Machines:
         # The physically distinct machines. Namespaces share one machine.
         self.distinct = machines if separate else [self.client]
 
-    def slow_down_syncs(self):
-        """Delays the syncs of servers, so that they take EMULATED_SYNC_S, including the real disk's time."""
-        first = self.servers[0]
-        # Measure with the smallest delay first, so that the overhead of strace counts as part of a sync.
-        first.server_prefix = with_delayed_syncs(1)
-        delay_us = max(1, round((EMULATED_SYNC_S - first.sync_seconds()) * 1e6))
-        for machine in self.servers:
-            machine.server_prefix = with_delayed_syncs(delay_us)
-
     def conditions(self):
         """Measures the median time of a server's sync, and of a round trip between two servers."""
         one, other = self.servers[:2]
         round_trip_s = float(one.run("python3", "probe.py", "round-trip", other.address))
-        return {"sync_ms": round(one.sync_seconds() * 1000, 3), "round_trip_ms": round(round_trip_s * 1000, 3)}
+        sync_s = float(one.run("python3", "probe.py", "sync"))
+        return {"sync_ms": round(sync_s * 1000, 3), "round_trip_ms": round(round_trip_s * 1000, 3)}
 
     def install(self, files):
         """Copies files to every machine. `files` maps a path in the agent's directory to a local path."""
@@ -149,16 +132,6 @@ class Machines:
         """Kills all processes, deletes their data and ends a partition."""
         for machine in self.all:
             machine.call("reset")
-
-
-def with_delayed_syncs(delay_us):
-    """Returns the prefix of a command whose syncs are delayed.
-
-    A preloaded library would not reach etcd, because Go makes its system calls without libc. The seccomp filter stops
-    a server only at its syncs. With -DD, strace is outside the process group whose CPU time is measured.
-    """
-    options = "-DD --follow-forks --seccomp-bpf --quiet=all --output=/dev/null --trace=fsync,fdatasync"
-    return ["strace", *options.split(), f"--inject=fsync,fdatasync:delay_enter={delay_us}"]
 
 
 def owned_by_root(member):

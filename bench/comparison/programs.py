@@ -11,7 +11,8 @@ from pathlib import Path
 from . import Failure, Fatal
 from .machines import SOURCE
 
-IOREDIS_VERSION = "6.2.0"
+# The package and the version of each client that comes from npm.
+NPM_CLIENTS = {"ioredis": ("ioredis", "6.2.0"), "grpc": ("@grpc/grpc-js", "1.14.7")}
 PACKAGES = SOURCE.parent.parent / "deploy/packages"
 # Earlier versions of valkey-benchmark cannot run for a duration.
 VALKEY_VERSION_MIN = (9, 1)
@@ -41,9 +42,9 @@ def bundled_libraries(binary):
 
 
 def install(machines, files, clients):
-    """Copies the files to the machines, and those of the clients `ioredis`, `http` and `go` that are named."""
+    """Copies the files to the machines, and those of the clients `ioredis`, `grpc`, `http` and `go` that are named."""
     with tempfile.TemporaryDirectory() as directory:
-        packages = [f"ioredis@{IOREDIS_VERSION}"] if "ioredis" in clients else []
+        packages = ["@".join(package) for name, package in NPM_CLIENTS.items() if name in clients]
         if "http" in clients:
             tarball = build("the Node.js package, which --clients http needs", PACKAGES, directory, "node")
             packages.append(Path(directory, tarball.strip()))
@@ -87,10 +88,9 @@ def versions(machines, configurations, clients, with_etcd):
         # "generator" stands for quorate-bench.
         if "generator" in clients:
             machines.client.run("quorate-bench", "--version")
-        if clients & {"ioredis", "http"}:
+        if clients & {*NPM_CLIENTS, "http"}:
             found["Node.js"] = machines.client.run("node", "--version").strip().lstrip("v")
-        if "ioredis" in clients:
-            found["ioredis"] = IOREDIS_VERSION
+        found.update(package for name, package in NPM_CLIENTS.items() if name in clients)
         if "go" in clients:
             found["Go"] = machines.client.run("go-load", "-version").strip().removeprefix("go")
     except Failure as failure:

@@ -1,8 +1,7 @@
 """The record of one run of bench/compare: a JSON file, from which the tables and charts are made.
 
 Its header says how the run was made. Each sample is one measurement of one workload on one system, and has either
-metrics or a failure. It also names its profile, which is the disk and network under which it was measured: `local` is
-the machine as it is, and `emulated` adds the delays of a cloud.
+metrics or a failure. It also names its profile, which machines.py defines.
 """
 
 import json
@@ -40,22 +39,6 @@ class Record:
         metrics = {name: round(value, 4) if isinstance(value, float) else value for name, value in metrics.items()}
         self.samples.append({"profile": profile, "system": system, "workload": workload, **metrics})
         print(f"{system:34} {workload:18}", *(f"{name}={value}" for name, value in metrics.items()), file=sys.stderr)
-
-    def with_later_run(self, later):
-        """Returns a record in which the systems of a later run have its samples, and the others keep theirs."""
-        replaced = later.systems()
-        runs = []
-        for run in self.header.get("later_runs", []):
-            if kept := [system for system in run["systems"] if system not in replaced]:
-                runs.append({**run, "systems": kept})
-        runs.append({**later.header, "systems": replaced})
-
-        samples = [sample for sample in self.samples if sample["system"] not in replaced]
-        return Record({**self.header, "later_runs": runs}, samples + later.samples)
-
-    def later_runs(self):
-        """Returns a record without samples for each run that was appended. Its header names the `systems`."""
-        return [Record(header) for header in self.header.get("later_runs", [])]
 
     def of_profile(self, profile):
         return Record(self.header, [sample for sample in self.samples if sample["profile"] == profile])

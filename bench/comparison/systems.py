@@ -5,6 +5,7 @@ through which the measurements start a system, find its leader and read its CPU 
 the rivals, which are the systems that Quorate is compared with.
 """
 
+import base64
 import json
 import re
 from contextlib import contextmanager
@@ -15,10 +16,11 @@ from .machines import wait_until
 
 ETCD = "etcd, 3 members"
 VALKEY_CLUSTER = "Valkey, Cluster, asynchronous"
-WAITAOF = "Valkey, 3 servers, WAITAOF"
+WAIT = "Valkey, 3 servers, WAIT"
 FSYNC = "Valkey, 1 server, fsync"
 NO_PERSISTENCE = "Valkey, 1 server, no disk"
 MASTER_NAME = "quorate"
+KEYS_PER_MGET = 1000
 FSYNC_ALWAYS = ("--appendonly", "yes", "--appendfsync", "always")
 
 
@@ -38,8 +40,8 @@ class Configuration:
 class System:
     # The protocols of quorate-bench for the ordinary workloads, for the one over HTTP, and for routing by slot.
     protocol, http_protocol, cluster_protocol = "resp", None, None
-    # Whether clients follow their writes with WAITAOF, and whether only the latency is measured.
-    waitaof = latency_only = False
+    # Whether clients follow their writes with WAIT, and whether only the latency is measured.
+    wait = latency_only = False
     # Whether Quorate's own clients can discover the nodes.
     has_discovery = False
 
@@ -108,6 +110,13 @@ class System:
         """Waits until the Sentinels agree, and returns the number of the primary."""
         return self.hosts.index(self.wait_until("the primary", self.primary))
 
+    def read(self, keys):
+        """Returns the values of these keys at the primary, with None for a missing one."""
+        primary, values = self.agreed_primary(), []
+        for start in range(0, len(keys), KEYS_PER_MGET):
+            values += self.query(primary, "MGET", *keys[start : start + KEYS_PER_MGET])
+        return values
+
 
 def sum_of_groups(metrics, name):
     """Sums over Quorate's groups the value of the replica that is furthest ahead."""
@@ -138,7 +147,7 @@ class Quorate(System):
                 f" --http {host}:{self.HTTP_PORT} --peer {host}:{self.PEER_PORT} --resp {host}:{self.RESP_PORT}"
                 f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes"
             )
-            self.servers.append(machine.start_server("quorate", *command.split(), *self.configuration.flags))
+            self.servers.append(machine.start("quorate", *command.split(), *self.configuration.flags))
         self.wait_until("the start", lambda: self.replicated() and self.balanced_leaders())
 
     def cli(self, *command):
@@ -210,8 +219,9 @@ class Etcd(System):
     protocol = http_protocol = "etcd"
     PEER_PORT = 16386
 
-    def __init__(self, machines, name=ETCD, members=3):
+    def __init__(self, machines, name=ETCD, members=3, flags=()):
         super().__init__(machines, name, 16385, members)
+        self.flags = flags
 
     def start(self):
         members = ",".join(f"{host}=http://{host}:{self.PEER_PORT}" for host in self.hosts)
@@ -222,7 +232,7 @@ class Etcd(System):
                 f" --listen-client-urls {client} --advertise-client-urls {client}"
                 f" --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
             )
-            self.servers.append(machine.start_server("etcd", *command.split()))
+            self.servers.append(machine.start("etcd", *command.split(), *self.flags))
         self.wait_until("the start", lambda: all(leader for leader, _ in self.leadership()))
 
     def statuses(self):
@@ -238,11 +248,24 @@ class Etcd(System):
                 return host
         raise Failure(f"{self.name} has no leader")
 
+    def primary(self):
+        return self.leader_host()
+
+    def replicated(self):
+        return len(set(self.leadership())) == 1 and self.primary()
+
+    def read(self, keys):
+        # The range from the byte 0 to the byte 0 means all keys.
+        url = f"http://{self.hosts[self.agreed_primary()]}:{self.port}/v3/kv/range"
+        reply = json.loads(self.machines.client.call("http", url, '{"key": "AA==", "range_end": "AA=="}'))
+        stored = {base64.b64decode(pair["key"]): base64.b64decode(pair["value"]) for pair in reply.get("kvs", [])}
+        return [stored[key.encode()].decode() if key.encode() in stored else None for key in keys]
+
 
 class Valkey(System):
-    def __init__(self, machines, name, port, flags, replicas=0, waitaof=False):
+    def __init__(self, machines, name, port, flags, replicas=0, wait=False):
         super().__init__(machines, name, port)
-        self.flags, self.replicas, self.waitaof = flags, replicas, waitaof
+        self.flags, self.replicas, self.wait = flags, replicas, wait
 
     def start(self):
         for server, machine in enumerate(self.machines.servers[: 1 + self.replicas]):
@@ -252,7 +275,7 @@ class Valkey(System):
             if server > 0:
                 settings.append(f"replicaof {self.hosts[0]} {self.port}")
             files = {"valkey.conf": "\n".join(settings) + "\n"}
-            self.servers.append(machine.start_server(f"valkey-{self.port}", *command, files=files))
+            self.servers.append(machine.start(f"valkey-{self.port}", *command, files=files))
             self.wait_until("the start", lambda server=server: self.query(server, "PING"))
         self.wait_until("the replicas", lambda: self.replicates_from(0))
 
@@ -330,7 +353,7 @@ class ValkeyCluster(System):
                 f"valkey-server --bind {machine.address} --port {self.port} --protected-mode no --cluster-enabled yes"
                 f" --cluster-port {self.BUS_PORT} --cluster-announce-ip {machine.address} --repl-diskless-sync-delay 0"
             )
-            self.servers.append(machine.start_server("valkey-cluster", *command.split(), "--save", "", *FSYNC_ALWAYS))
+            self.servers.append(machine.start("valkey-cluster", *command.split(), "--save", "", *FSYNC_ALWAYS))
             self.wait_until("the start", lambda: self.query(server, "PING"))
         self.form_shards()
         self.wait_until("the replicas", lambda: all(map(self.ready, range(len(self.hosts)))))
@@ -366,7 +389,7 @@ class ValkeyCluster(System):
 
 RIVALS = {
     "etcd": Etcd,
-    "waitaof": lambda machines: Valkey(machines, WAITAOF, 16381, FSYNC_ALWAYS, replicas=2, waitaof=True),
+    "wait": lambda machines: Valkey(machines, WAIT, 16381, FSYNC_ALWAYS, replicas=2, wait=True),
     "fsync": lambda machines: Valkey(machines, FSYNC, 16379, FSYNC_ALWAYS),
     "no-disk": lambda machines: Valkey(machines, NO_PERSISTENCE, 16380, ()),
 }
@@ -374,6 +397,14 @@ RIVALS = {
 SCALING_RIVALS = {
     "etcd": lambda machines, nodes: Etcd(machines, "etcd, no TTLs", nodes),
     "cluster": lambda machines, nodes: None if nodes % ValkeyCluster.COPIES else ValkeyCluster(machines, nodes),
+}
+# The tuned etcd draws its election timeouts from 300 to 600 ms, which is close to Quorate's default of 300 to 500 ms.
+# etcd recommends a tenth of the timeout for its heartbeats.
+ETCD_RIVALS = {
+    "etcd": lambda machines: Etcd(machines, "etcd, default, timeout 1 s"),
+    "etcd-tuned": lambda machines: Etcd(
+        machines, "etcd, tuned, timeout 0.3 s", flags=("--election-timeout", 300, "--heartbeat-interval", 30)
+    ),
 }
 SENTINEL_RIVALS = {
     "sentinel-5s": lambda machines: ValkeyWithSentinel(machines, 5),

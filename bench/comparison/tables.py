@@ -1,8 +1,7 @@
 """Summarizes the record of a benchmark run (see record.py) as Markdown tables.
 
 A table has a column for each system, and a `Row` for each metric of a workload. charts.py draws the same rows. The
-tables are repeated for each profile, which is the disk and network of the measurement: `local` is the machine as it is,
-and `emulated` adds the delays of a cloud.
+tables are repeated for each profile, which machines.py defines.
 """
 
 from collections.abc import Callable
@@ -194,10 +193,6 @@ def markdown_table(table, record):
 
 def markdown(record):
     lines = ["# Benchmark run", "", *provenance(record), ""]
-    for run in record.later_runs():
-        lines += [f"These results are from a later run: {'; '.join(run.header['systems'])}.", "", *provenance(run)]
-        lines += [f"- Before it began, the machine had {conditions(run, name)}" for name in run.header["profiles"]]
-        lines.append("")
     lines.append("A cell has the median of the repeats, unless stated otherwise, and then their minimum and maximum.")
     if any("paused" in sample for sample in record.samples):
         lines.append(f"{PAUSE_MARK} marks a percentile that pauses of the machine affected.")

@@ -17,6 +17,8 @@ MGET, MSET = ["MGET", *[KEY] * 10], ["MSET", *[KEY, "__data__"] * 10]
 # A rate limiter with a fixed window.
 LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
 SCRIPT = ["EVAL", LIMITER, 1, "rate__rand_int__"]
+# This command waits without a timeout until one replica has received the writes.
+WAIT = ["WAIT", 1, 0]
 # Keys are chosen from so many that almost every one is new. None expires during a run.
 NEW_KEYS, NEW_KEY = 1_000_000_000, ["SET", KEY, "__data__", "EX", 3600]
 # The memory limit in the workload full-cache.
@@ -52,7 +54,7 @@ class Clients:
         command = ["quorate-bench", "load", protocol, "--json", "-", "--keys", self.keys, "--value-size", VALUE_BYTES]
         command += ["--warmup", f"{self.warmup_s * 1000:.0f}ms", "--duration", f"{duration_s * 1000:.0f}ms", *options]
         command += [f"--endpoint={endpoint}" for endpoint in endpoints or system.endpoints(protocol)]
-        command += ["--waitaof"] if system.waitaof else []
+        command += ["--wait"] if system.wait else []
         run = json.loads(self.machine.start("load", *command).finish(duration_s + timeout_s))["runs"][0]
         misses = run["errors"] if expiring and run["error_samples"] == [MISS] else 0
         if run["errors"] > misses or run["unsent"]:
@@ -77,12 +79,12 @@ class Clients:
     def latency(self, system):
         options = ["--no-fill", "--connections", CONNECTIONS, "--rate", self.rate, "--read-ratio", 0.5]
         # The percentiles of the tail need more requests than a throughput does.
-        return percentiles(self.load(system, system.protocol, options, 4 * self.duration_s))
+        return percentiles(self.load(system, system.protocol, options, 2 * self.duration_s))
 
     def one_client(self, system):
         options = ["--no-fill", "--connections", 1, "--read-ratio", 0.5]
         leader = f"{system.leader_host()}:{system.port}"
-        return percentiles(self.load(system, system.protocol, options, 2 * self.duration_s, endpoints=[leader]))
+        return percentiles(self.load(system, system.protocol, options, self.duration_s, endpoints=[leader]))
 
     def benchmark(self, options, command):
         """Runs valkey-benchmark, and returns its results by the names of its CSV columns."""
@@ -101,13 +103,12 @@ class Clients:
         return row
 
     def valkey_benchmark(self, system, command):
-        waitaof = system.waitaof and command is not MGET
+        waits = system.wait and command is not MGET
         options = ["-h", system.leader_host(), "-p", system.port, "-r", self.keys, "-d", VALUE_BYTES]
-        # WAITAOF 1 1 0 waits without a timeout for the disks of the primary and of one replica.
-        suffix = [";", "WAITAOF", 1, 1, 0] if waitaof else []
+        suffix = [";", *WAIT] if waits else []
         row = self.benchmark([*options, "-c", CONNECTIONS], [*command, *suffix])
-        # valkey-benchmark counts WAITAOF as a request.
-        per_second = float(row["rps"]) / (2 if waitaof else 1)
+        # valkey-benchmark counts WAIT as a request.
+        per_second = float(row["rps"]) / (2 if waits else 1)
         return {"per_second": per_second, "requests": per_second * self.duration_s}
 
     def new_keys(self, system):
@@ -115,10 +116,10 @@ class Clients:
         options = ["-h", system.leader_host(), "-p", system.port, "-r", NEW_KEYS, "-d", VALUE_BYTES, "-c", CONNECTIONS]
         evicted_before = system.evicted_keys()
 
-        if system.waitaof:
-            # The leading number repeats the SET, so that one WAITAOF follows a whole pipeline.
-            row = self.benchmark(options, [PIPELINE, *NEW_KEY, ";", "WAITAOF", 1, 1, 0])
-            # valkey-benchmark counts WAITAOF as a request.
+        if system.wait:
+            # The leading number repeats the SET, so that one WAIT follows a whole pipeline.
+            row = self.benchmark(options, [PIPELINE, *NEW_KEY, ";", *WAIT])
+            # valkey-benchmark counts WAIT as a request.
             per_second = float(row["rps"]) * PIPELINE / (PIPELINE + 1)
         else:
             per_second = float(self.benchmark([*options, "-P", PIPELINE], NEW_KEY)["rps"])
@@ -197,9 +198,9 @@ THROUGHPUT = {
     "mset": repeated("`MSET` of 10 keys", MSET),
     "mget": repeated("`MGET` of 10 keys", MGET),
     "script": repeated("Rate-limit script", SCRIPT),
-    # WAITAOF would block the only connection of ioredis.
+    # WAIT would block the only connection of ioredis.
     "ioredis": Workload(
-        "ioredis, half writes", Clients.ioredis, lambda system: system.protocol == "resp" and not system.waitaof
+        "ioredis, half writes", Clients.ioredis, lambda system: system.protocol == "resp" and not system.wait
     ),
 }
 LATENCY = {

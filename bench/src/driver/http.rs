@@ -1,5 +1,7 @@
 //! The driver for Quorate's HTTP JSON API: a minimal HTTP/1.1 client (RFC 9112) with keep-alive.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
@@ -15,6 +17,9 @@ pub(crate) const ENDPOINT: &str = "127.0.0.1:7070";
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of an error's body that are shown.
 const SHOWN_BYTES_MAX: usize = 300;
+
+/// How long a write stays valid. Quorate's clients state their default timeout of 5 s, plus 2 s.
+const VALIDITY: Duration = Duration::from_secs(7);
 
 /// The JSON before and after the value in a request body.
 const BODY_WRAPPER: [&[u8]; 2] = [b"{\"value\":\"", b"\"}"];
@@ -52,7 +57,8 @@ pub(crate) struct Http {
     heads: Heads,
 }
 
-/// The precomputed rest of a request's head, which follows the key in the path.
+/// The precomputed rest of a request's head, which follows the key in the path. That of a write lacks the
+/// headers of [`push_idempotency_headers`] and the empty line.
 #[derive(Debug, Clone)]
 struct Heads {
     get: Bytes,
@@ -66,7 +72,7 @@ impl Heads {
         let length = driver.shape.value_bytes + BODY_WRAPPER.concat().len();
         let get = format!("?consistency={consistency} HTTP/1.1\r\nhost: {host}\r\n\r\n");
         let set = format!(
-            " HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n"
+            " HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n"
         );
         Self { get: get.into(), set: set.into() }
     }
@@ -75,23 +81,21 @@ impl Heads {
 impl Protocol for Http {
     fn encode(&self, request: Request, out: &mut Vec<u8>) {
         // A scan never gets here: the load generator refuses scans for a driver that does not set `SCANS`.
-        let (method, number, head, body) = match request {
-            Request::Set(number) => (
-                &b"PUT"[..],
-                number,
-                &self.heads.set,
-                [BODY_WRAPPER[0], self.shape.value(number), BODY_WRAPPER[1]],
-            ),
-            Request::Get(number) | Request::Scan(number, _) => {
-                (&b"GET"[..], number, &self.heads.get, [&[][..]; 3])
+        match request {
+            Request::Set(number) => {
+                out.extend_from_slice(b"PUT /v1/kv/default/");
+                self.shape.push_key(number, out);
+                out.extend_from_slice(&self.heads.set);
+                push_idempotency_headers(out);
+                for part in [b"\r\n", BODY_WRAPPER[0], self.shape.value(number), BODY_WRAPPER[1]] {
+                    out.extend_from_slice(part);
+                }
             }
-        };
-        out.extend_from_slice(method);
-        out.extend_from_slice(b" /v1/kv/default/");
-        self.shape.push_key(number, out);
-        out.extend_from_slice(head);
-        for part in body.iter() {
-            out.extend_from_slice(part);
+            Request::Get(number) | Request::Scan(number, _) => {
+                out.extend_from_slice(b"GET /v1/kv/default/");
+                self.shape.push_key(number, out);
+                out.extend_from_slice(&self.heads.get);
+            }
         }
     }
 
@@ -109,6 +113,15 @@ impl Protocol for Http {
         };
         Ok(Some((reply, total)))
     }
+}
+
+/// Appends the headers that Quorate's clients send with every write, so that the cluster does the same work:
+/// it stores a record of each write, and deletes that later. Unlike the clients, this trusts the local clock.
+fn push_idempotency_headers(out: &mut Vec<u8>) {
+    let key: u128 = rand::random();
+    let until_ms = (SystemTime::now() + VALIDITY).duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let headers = format!("idempotency-key: {key:032x}\r\nx-quorate-valid-until-ms: {until_ms}\r\n");
+    out.extend_from_slice(headers.as_bytes());
 }
 
 /// The relevant parts of a response head.
@@ -191,6 +204,22 @@ mod tests {
             serde_json::from_str::<serde_json::Value>(body).unwrap()["value"].as_str().unwrap().len(),
             2
         );
+    }
+
+    #[test]
+    fn each_write_has_its_own_idempotency_key_and_a_validity() {
+        let header = |name: &str| {
+            let mut out = Vec::new();
+            http().encode(Request::Set(7), &mut out);
+            let text = String::from_utf8(out).unwrap();
+            let (head, _) = text.split_once("\r\n\r\n").unwrap();
+            head.lines().find_map(|line| line.strip_prefix(name)).unwrap().to_owned()
+        };
+        assert_ne!(header("idempotency-key: "), header("idempotency-key: "));
+
+        let before = SystemTime::now() - Duration::from_millis(1);
+        let until = UNIX_EPOCH + Duration::from_millis(header("x-quorate-valid-until-ms: ").parse().unwrap());
+        assert!((before + VALIDITY..=SystemTime::now() + VALIDITY).contains(&until));
     }
 
     #[test]

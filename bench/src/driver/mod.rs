@@ -81,7 +81,7 @@ pub(crate) fn run(load: &LoadArguments) -> anyhow::Result<Vec<Measured>> {
             load::run(&http::HttpDriver::new(endpoints(http::ENDPOINT)?, shape, load.consistency), load)
         }
         Protocol::Resp => {
-            let protocol = resp::Resp { shape, consistency: load.consistency, waitaof: load.waitaof };
+            let protocol = resp::Resp { shape, consistency: load.consistency, wait: load.wait };
             load::run(&resp::RespDriver::new(endpoints(resp::ENDPOINT)?, protocol), load)
         }
         Protocol::RespCluster => {

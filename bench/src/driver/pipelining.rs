@@ -33,7 +33,7 @@ pub(crate) trait Protocol: Clone + Send + Sync + 'static {
     }
 }
 
-/// A command that confirms the writes before it, such as `WAITAOF`.
+/// A command that confirms the writes before it, such as `WAIT`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmation {
     /// The encoded command.

@@ -77,10 +77,10 @@ pub(crate) struct LoadArguments {
     /// Read consistency level, if the server supports it.
     #[arg(long, value_enum)]
     pub(crate) consistency: Option<Consistency>,
-    /// Follow each batch that writes with `WAITAOF 1 1 0`, so that Redis or Valkey acknowledges it only when
-    /// the primary and one replica have it on disk.
+    /// Follow each batch that writes with `WAIT 1 0`, so that Redis or Valkey acknowledges it only when one
+    /// replica has received it.
     #[arg(long)]
-    pub(crate) waitaof: bool,
+    pub(crate) wait: bool,
     /// Number of connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CONNECTIONS_MAX))]
     pub(crate) connections: u64,
@@ -171,7 +171,7 @@ impl LoadArguments {
             "--duration and --interval must be at least 1ms"
         );
         ensure!(self.threads <= self.connections, "--threads must not exceed --connections");
-        ensure!(!self.waitaof || self.protocol == Protocol::Resp, "--waitaof needs the protocol resp");
+        ensure!(!self.wait || self.protocol == Protocol::Resp, "--wait needs the protocol resp");
         let slow = |rate: &u64| *rate < self.threads;
         ensure!(!self.rates().iter().flatten().any(slow), "the rate must be at least the number of threads");
         Ok(())
@@ -250,7 +250,7 @@ mod tests {
         for line in ["http --threads 2 --connections 1", "http --duration 0s", "http --threads 2 --rate 1"] {
             assert!(parsed(line).unwrap().check().is_err(), "{line}");
         }
-        assert!(parsed("resp --waitaof").unwrap().check().is_ok());
-        assert!(parsed("http --waitaof").unwrap().check().is_err());
+        assert!(parsed("resp --wait").unwrap().check().is_ok());
+        assert!(parsed("http --wait").unwrap().check().is_err());
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct ClusterDriver {
 impl ClusterDriver {
     /// Creates a driver that discovers the cluster from one of these endpoints.
     pub(crate) fn new(endpoints: Endpoints, shape: Shape, consistency: Option<Consistency>) -> Self {
-        Self { endpoints, protocol: Resp { shape, consistency, waitaof: false }, slots: Arc::default() }
+        Self { endpoints, protocol: Resp { shape, consistency, wait: false }, slots: Arc::default() }
     }
 
     /// Fetches the slot map, unless it is already known.

@@ -19,8 +19,8 @@ use crate::load::keys::Shape;
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7270";
 /// The maximum size of a reply during connection setup, in bytes.
 const SETUP_REPLY_BYTES_MAX: usize = 1 << 20;
-/// `WAITAOF 1 1 0`: waits without a timeout for the local disk and that of one replica.
-const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
+/// `WAIT 1 0`: waits without a timeout until one replica has received the writes.
+const WAIT: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
 /// Opens connections to servers that serve every key.
 #[derive(Debug, Clone)]
@@ -51,8 +51,8 @@ pub(crate) struct Resp {
     pub(crate) shape: Shape,
     /// The read consistency level to set on each connection. Only Quorate supports this.
     pub(crate) consistency: Option<Consistency>,
-    /// Whether a batch with a write waits for the disks of the primary and of one replica.
-    pub(crate) waitaof: bool,
+    /// Whether a batch with a write waits for one replica.
+    pub(crate) wait: bool,
 }
 
 impl Resp {
@@ -119,19 +119,17 @@ impl Protocol for Resp {
     }
 
     fn confirmation(&self, requests: &[Request]) -> Option<Confirmation> {
-        let needed = self.waitaof && requests.iter().any(|request| matches!(request, Request::Set(_)));
-        needed.then_some(Confirmation { command: WAITAOF, decode: decode_waitaof })
+        let needed = self.wait && requests.iter().any(|request| matches!(request, Request::Set(_)));
+        needed.then_some(Confirmation { command: WAIT, decode: decode_wait })
     }
 }
 
-/// Decodes the reply to [`WAITAOF`]: the number of local and of remote disks that have the writes.
-fn decode_waitaof(input: &[u8]) -> anyhow::Result<Option<usize>> {
+/// Decodes the reply to [`WAIT`]: the number of replicas that have the writes.
+fn decode_wait(input: &[u8]) -> anyhow::Result<Option<usize>> {
     let Some((value, used)) = Value::read(input)? else { return Ok(None) };
     match &value {
-        Value::Array(counts) if matches!(counts[..], [Value::Integer(1..), Value::Integer(1..)]) => {
-            Ok(Some(used))
-        }
-        _ => bail!("WAITAOF did not confirm the writes: {value:?}"),
+        Value::Integer(1..) => Ok(Some(used)),
+        _ => bail!("WAIT did not confirm the writes: {value:?}"),
     }
 }
 
@@ -157,21 +155,20 @@ mod tests {
     use super::*;
 
     fn resp() -> Resp {
-        Resp { shape: Shape::new(4, 3, 1), consistency: None, waitaof: false }
+        Resp { shape: Shape::new(4, 3, 1), consistency: None, wait: false }
     }
 
     #[tokio::test]
-    async fn write_counts_only_when_waitaof_confirms_it() {
+    async fn write_counts_only_when_wait_confirms_it() {
         use crate::driver::Connection;
 
-        // `WAITAOF` replies with the numbers of local and of remote disks that have the write. One of each
-        // is required.
+        // `WAIT` replies with the number of replicas that have the write.
         for (confirmation, confirmed) in
-            [("*2\r\n:1\r\n:2\r\n", true), ("*2\r\n:1\r\n:0\r\n", false), ("-ERR\r\n", false), ("", false)]
+            [(":1\r\n", true), (":0\r\n", false), ("-ERR\r\n", false), ("", false)]
         {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
-            let mut connection = Resp { waitaof: true, ..resp() }.connect(&endpoint).await.unwrap();
+            let mut connection = Resp { wait: true, ..resp() }.connect(&endpoint).await.unwrap();
             let (mut server, _) = listener.accept().await.unwrap();
             server.write_all(format!("+OK\r\n{confirmation}").as_bytes()).await.unwrap();
             server.shutdown().await.unwrap();
@@ -183,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn only_batches_with_a_write_wait_for_the_disks() {
-        let waiting = Resp { waitaof: true, ..resp() };
+    fn only_batches_with_a_write_wait_for_a_replica() {
+        let waiting = Resp { wait: true, ..resp() };
         assert!(waiting.confirmation(&[Request::Get(1), Request::Set(1)]).is_some());
         assert!(waiting.confirmation(&[Request::Get(1)]).is_none());
         assert!(resp().confirmation(&[Request::Set(1)]).is_none());
