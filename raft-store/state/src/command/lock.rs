@@ -317,6 +317,21 @@ mod tests {
     }
 
     #[test]
+    fn value_above_the_size_of_any_lock_is_not_parsed() {
+        for (bytes, owner) in
+            [(LOCK_VALUE_BYTES_MAX, Ok(Some("a".to_owned()))), (LOCK_VALUE_BYTES_MAX + 1, Err(not_a_lock()))]
+        {
+            // The spaces after the object leave the JSON valid.
+            let value = format!("{:bytes$}", r#"{"owner": "a", "fence": 1}"#).into();
+            let (content, expiry, condition) = (Content::Json, Expiry::Never, Condition::None);
+
+            let mut map = TtlMap::owning_all();
+            apply(&mut map, 1, Command::Set(Set { key: key(), value, content, expiry, condition }));
+            assert_eq!(map.lock_owner(&key()), owner);
+        }
+    }
+
+    #[test]
     fn only_a_new_lock_needs_memory() {
         let mut map = TtlMap::owning_all();
         assert_eq!(acquire("a").growth_on(&map), Growth::Data);

@@ -1,6 +1,8 @@
 //! The byte budgets of a command, a transaction and a log entry.
 
-use quorate_primitives::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, WORK_BYTES_MAX};
+use quorate_primitives::limits::{
+    ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES, WORK_BYTES_MAX,
+};
 use quorate_primitives::time::{GroupTime, UnixTime};
 
 use super::*;
@@ -146,13 +148,46 @@ fn new_elements_count_towards_the_limit_of_prepared_transactions() {
 fn prepare_of_a_pipeline_that_exceeds_the_entry_budget_is_rejected_as_a_whole() {
     let mut fixture = Fixture::new();
     fixture.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 3)));
-    let prepare = |reads: usize| {
-        let txn = Txn::new(vec![], vec![Command::Get(Get::full(k())); reads]);
-        Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) })
-    };
+    let prepare = |reads: usize| prepare_pipeline(vec![Command::Get(Get::full(k())); reads]);
     assert_eq!(fixture.run(prepare(3)), OVER_BUDGET);
     assert!(!fixture.0.txns().has_locked_keys());
     assert!(matches!(fixture.run(prepare(2)), Reply::Many(replies) if replies.len() == 2));
+}
+
+fn prepare_pipeline(commands: Vec<Command>) -> Command {
+    Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), Txn::new(vec![], commands)) })
+}
+
+#[test]
+fn prepare_of_a_pipeline_that_exactly_fills_the_entry_budget_runs_all_its_commands() {
+    let delete_other = Command::Delete(Delete { key: numbered(1), condition: Condition::None });
+    let pipeline = prepare_pipeline(vec![Command::Get(Get::full(k())), delete_other]);
+    let value_bytes = ENTRY_BUDGET_BYTES - REPLY_ELEMENT_OVERHEAD_BYTES;
+
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(value_bytes + 1)));
+    assert!(fixture.run(pipeline.clone()) == OVER_BUDGET);
+
+    fixture.run(set(&"x".repeat(value_bytes)));
+    assert!(matches!(fixture.run(pipeline), Reply::Many(replies) if replies.len() == 2));
+}
+
+#[test]
+fn rejected_prepare_of_a_pipeline_counts_its_work_and_stops_at_the_entry_budget() {
+    let mut fixture = Fixture::new();
+    let search = on_k("lrem", &["0", &long_list(&mut fixture)]);
+    fixture.run(search.clone());
+    let search_bytes = fixture.0.last_entry_bytes();
+
+    let pad = SetRange {
+        key: numbered(1),
+        offset: ENTRY_BUDGET_BYTES as u64,
+        value: "x".into(),
+        len_max: u64::MAX,
+    };
+    let pipeline = prepare_pipeline(vec![search.clone(), search.clone(), Command::SetRange(pad), search]);
+    assert_eq!(fixture.run(pipeline), OVER_BUDGET);
+    assert_eq!((fixture.0.last_entry_bytes() - ENTRY_BUDGET_BYTES) / search_bytes, 2);
 }
 
 /// Creates a list whose search takes a quarter of the work budget. Returns an element that is not in the
@@ -200,6 +235,18 @@ fn transaction_is_limited_by_the_values_that_it_could_create() {
     let txn = Txn::new(vec![], [vec![rename], searches].concat());
     assert!(txn.may_be_too_costly());
     assert_eq!(fixture.rejected(Command::Txn(txn)), Rejection::TooCostly);
+}
+
+/// A node takes a slower path for a transaction that may be too costly, without knowing its values.
+#[test]
+fn three_searches_may_be_too_costly_but_two_searches_or_any_plain_writes_may_not() {
+    let may_be_too_costly = |command, count| Txn::new(vec![], vec![command; count]).may_be_too_costly();
+    assert!(may_be_too_costly(on_k("lrem", &["0", "y"]), 3));
+    assert!(!may_be_too_costly(on_k("lrem", &["0", "y"]), 2));
+    assert!(!may_be_too_costly(set("v"), 1_000));
+
+    // An increment processes exactly its value, so three of them exceed the limit only just.
+    assert!(may_be_too_costly(incr(1, None), 3));
 }
 
 #[test]

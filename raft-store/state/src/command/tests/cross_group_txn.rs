@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
+use quorate_primitives::limits::{
+    SMALL_COLLECTION_BYTES_MAX, TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
+    TXNS_DECIDED_MAX,
+};
 use quorate_primitives::time::GroupTime;
 
 use super::prepare_equivalence::grant_lease;
@@ -503,4 +506,173 @@ fn coordinator_aborts_only_what_no_resolver_can_commit() {
     fixture.run(finish(true));
     fixture.run(Command::Forget(Forget { ids: vec![ID] }));
     assert_eq!(fixture.run(abort()), Reply::Done, "it has committed");
+}
+
+/// A node proposes a cleanup even if its disk is full, because a transaction must be able to finish.
+#[test]
+fn only_finish_and_forget_are_cleanups() {
+    let forget = Command::Forget(Forget { ids: vec![ID] });
+    let commands = [finish(true), finish(false), forget, prepare(vec![set("new")]), resolve(), set("new")];
+    let cleanups = commands.map(|command| is_cleanup(&encode_commands([&command])));
+    assert_eq!(cleanups, [true, true, true, false, false, false]);
+}
+
+fn prepare_as(id: u128, commands: Vec<Command>) -> Command {
+    Command::Prepare(Prepare::lock(TxnId(id), txn(commands)))
+}
+
+fn roll_back(id: u128) -> Command {
+    Command::Finish(Finish { id: TxnId(id), commits: false })
+}
+
+#[test]
+fn key_with_two_readers_stays_locked_until_both_have_finished() {
+    let holders = |Fixture(map): &Fixture| [1, 2].map(|id| map.txns().is_locked_by(&k(), TxnId(id)));
+    for (first, last) in [(1, 2), (2, 1)] {
+        let mut fixture = Fixture::new();
+        fixture.run(set_full("brief", Content::Octets, Expiry::AfterMs(1_000), Condition::None));
+        fixture.run(prepare_as(1, vec![get(k())]));
+        fixture.run(prepare_as(2, vec![get(k())]));
+        assert_eq!(holders(&fixture), [true, true]);
+
+        fixture.run(roll_back(first));
+        assert_eq!(holders(&fixture), [last == 1, last == 2]);
+        assert_eq!((fixture.rejected(set("new")), fixture.0.next_expiry_time()), (Rejection::Locked, None));
+
+        fixture.run(roll_back(last));
+        fixture.written(set("new"));
+    }
+}
+
+/// Leaders use these times to find the transactions that have stalled, and the groups that they wait for.
+#[test]
+fn transaction_is_reported_from_the_time_of_its_prepare_until_it_finishes() {
+    let prepared_by = |Fixture(map): &Fixture, time_ms| -> Vec<_> {
+        map.txns().prepared_by(time_ms).map(|(id, participants)| (id, participants.to_vec())).collect()
+    };
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Prepare(participate(1_000)));
+    let prepared_ms = fixture.0.time_ms();
+    fixture.run(get(other()));
+
+    assert_eq!(
+        (fixture.0.txns().prepared_since(ID), fixture.0.txns().has_prepared_txns()),
+        (Some(prepared_ms), true)
+    );
+    assert_eq!(prepared_by(&fixture, prepared_ms), [(ID, vec![1, 3])]);
+    assert_eq!(prepared_by(&fixture, prepared_ms.minus_ms(1)), []);
+    assert_eq!(fixture.0.overdue(prepared_ms.minus_ms(1)), []);
+
+    // The commit record stays, and is overdue from the time of the commit.
+    fixture.run(finish(true));
+    let committed_ms = fixture.0.time_ms();
+    assert_eq!((fixture.0.txns().prepared_since(ID), fixture.0.txns().has_prepared_txns()), (None, false));
+    assert_eq!(prepared_by(&fixture, GroupTime::MAX), []);
+    assert_eq!(
+        [committed_ms.minus_ms(1), committed_ms].map(|time_ms| fixture.0.overdue(time_ms).len()),
+        [0, 1]
+    );
+}
+
+/// The other participants could never learn the outcome from a group that has been removed.
+#[test]
+fn group_is_not_closed_while_another_may_query_it() {
+    let unassign = |epoch| Command::AssignSlots(AssignSlots { epoch, slots: SlotSet::none() });
+    let mut fixture = Fixture::new();
+
+    // This share has no keys, so the group can give up its slots.
+    fixture.run(Command::Prepare(Prepare { txn: txn(Vec::new()), ..participate(1_000) }));
+    assert_eq!(fixture.run(unassign(1)), Reply::Done);
+    assert_eq!(fixture.rejected(unassign(AssignSlots::LAST)), Rejection::Locked);
+    fixture.run(finish(true));
+    assert_eq!(fixture.rejected(unassign(AssignSlots::LAST)), Rejection::Locked);
+
+    // An abort record keeps no group, because its transaction can never commit.
+    fixture.run(Command::Forget(Forget { ids: vec![ID] }));
+    fixture.run(Command::Resolve(Resolve { id: TxnId(8) }));
+    assert_eq!(fixture.run(unassign(AssignSlots::LAST)), Reply::Done);
+}
+
+#[test]
+fn key_with_a_write_intent_has_no_condition_under_which_it_is_unchanged() {
+    let mut fixture = Fixture::new();
+    fixture.run(prepare(vec![set("new"), get(other())]));
+    assert_eq!([k(), other()].map(|key| fixture.0.view().unchanged_condition(&key).is_some()), [false, true]);
+}
+
+#[test]
+fn locks_and_write_intents_are_found_by_their_slots() {
+    let mut fixture = Fixture::new();
+    fixture.run(prepare(vec![set("new"), get(other())]));
+    let txns = fixture.0.txns();
+
+    // A migration waits for both kinds of lock, and a watch of an absent key only for the write.
+    for key in [k(), other()] {
+        assert_eq!(txns.locked_keys_in(&[key.slot()].into_iter().collect()), [key]);
+    }
+    assert_eq!(txns.undecided_since_in(k().slot()), Some(fixture.0.time_ms()));
+    assert_eq!(txns.undecided_since_in(other().slot()), None);
+}
+
+/// A reader of several groups compares this revision to detect a commit between its reads.
+#[test]
+fn last_commit_advances_only_with_a_cross_group_commit() {
+    let mut fixture = Fixture::new();
+    fixture.run(prepare(vec![set("new")]));
+    fixture.run(finish(true));
+    let committed = fixture.0.revision();
+
+    for command in [set("plain"), prepare(vec![set("aborted")]), finish(false)] {
+        fixture.run(command);
+        assert_eq!(fixture.0.txns().last_commit(), committed);
+    }
+}
+
+#[test]
+fn speculative_read_returns_only_a_small_write_intent() {
+    for (len, expected_len) in
+        [(SMALL_COLLECTION_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX), (SMALL_COLLECTION_BYTES_MAX + 1, 3)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.run(set("old"));
+        fixture.run(prepare(vec![set(&"x".repeat(len))]));
+
+        let found = fixture.0.get_or_defer(&k(), &crate::map::ValuePart::Speculative);
+        assert!(matches!(found, Lookup::Hit(entry) if entry.value.len() == expected_len), "{len} bytes");
+    }
+}
+
+#[test]
+fn transaction_above_the_limit_of_prepared_bytes_is_prepared_only_alone() {
+    let large = prepare_as(1, vec![set(&"x".repeat(TXN_PREPARED_BYTES_MAX))]);
+    let mut fixture = Fixture::new();
+    fixture.run(prepare_as(2, vec![get(other())]));
+    assert_eq!(fixture.run(large.clone()), Reply::Rejected(Rejection::Locked));
+
+    fixture.run(roll_back(2));
+    assert!(matches!(fixture.run(large), Reply::Many(_)));
+}
+
+#[test]
+fn key_names_and_delegated_results_count_as_prepared_bytes_until_their_transaction_finishes() {
+    // One of these transactions fits beside the large one, and two do not.
+    const BYTES: usize = 60_000;
+    let with_long_key = |id: u8| prepare_as(id.into(), vec![get(Key::new(0, &[id; BYTES]).unwrap())]);
+    let id = ProposalId { sender: Sender { node: 2, incarnation: 1 }, sequence: 0 };
+    let tag = ProposalTag { id, acknowledged_below: 0, acknowledged: Vec::new() };
+    let with_long_result = Command::Delegated(Delegated {
+        results: vec![(tag, DelegatedResult::Given(vec![0; BYTES].into()))],
+        commit: Box::new(prepare_as(2, vec![get(other())])),
+    });
+
+    let mut fixture = Fixture::new();
+    fixture.run(prepare_as(1, vec![set(&"x".repeat(TXN_PREPARED_BYTES_MAX - 3 * BYTES / 2))]));
+    for second in [with_long_key(2), with_long_result] {
+        assert!(matches!(fixture.run(second), Reply::Many(_)));
+        assert_eq!(fixture.run(with_long_key(3)), Reply::Rejected(Rejection::Locked));
+
+        fixture.run(roll_back(2));
+        assert!(matches!(fixture.run(with_long_key(3)), Reply::Many(_)));
+        fixture.run(roll_back(3));
+    }
 }

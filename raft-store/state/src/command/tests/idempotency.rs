@@ -222,6 +222,78 @@ fn large_result_leaves_a_marker() {
     assert_eq!(fixture.entry().value, "new");
 }
 
+#[test]
+fn record_of_the_largest_size_is_stored_and_a_larger_one_is_not() {
+    let bytes_max = request(1, None).record_bytes_max();
+    let record_bytes = |value_bytes: usize| {
+        let mut fixture = Fixture::new();
+        fixture.run(set(&"x".repeat(value_bytes)));
+        match fixture.run(Command::Guarded(once(request(1, None), Command::Get(Get::full(k()))))) {
+            Reply::Stored(record) => Some(record.len()),
+            _ => None,
+        }
+    };
+
+    let value_bytes = bytes_max - 1_000;
+    let largest_value_bytes = value_bytes + bytes_max - record_bytes(value_bytes).unwrap();
+    assert_eq!(record_bytes(largest_value_bytes), Some(bytes_max));
+    assert_eq!(record_bytes(largest_value_bytes + 1), None);
+}
+
+/// The coordinator of a cross-group transaction takes `Done` to mean that it must build the reply itself.
+#[test]
+fn share_that_stores_only_a_marker_does_not_reply_with_it() {
+    let large = Reply::Collection(vec![0; request(1, None).record_bytes_max()].into());
+    for result in [only(large), Reply::Rejected(Rejection::ResultNotStored)] {
+        let mut fixture = Fixture::new();
+        let store = StoreResult {
+            request: request(1, Some(5_000)),
+            only_deletes: false,
+            result: Box::new(result),
+            time_ms: None,
+            positions: Vec::new(),
+        };
+        let reply = fixture.run(Command::Txn(Txn::new(Vec::new(), vec![Command::StoreResult(store)])));
+        assert!(reply == Reply::Many(vec![Reply::Done]));
+
+        let copy = fixture.run(counted(1, 5_000));
+        assert_eq!(result_of(&copy), Reply::Rejected(Rejection::ResultNotStored));
+    }
+}
+
+/// A transaction that deletes the lock may have committed already, so its owner must not act on it.
+#[test]
+fn lock_commands_and_fenced_writes_wait_for_a_transaction_on_the_lock() {
+    let mut fixture = Fixture::new();
+    let fence = Some(Box::new(Fence { lock: lock_key(), number: fixture.written(acquire("a")).version }));
+    let fenced = Command::Guarded(Guarded::new(set("fenced"), fence, None));
+    let delete_lock = Command::Delete(Delete { key: lock_key(), condition: Condition::None });
+    fixture.run(Command::Prepare(Prepare::lock(TxnId(1), Txn::new(Vec::new(), vec![delete_lock]))));
+
+    for command in [fenced.clone(), acquire("a"), acquire("b"), release("a"), release("b")] {
+        assert_eq!(fixture.rejected(command), Rejection::Locked);
+    }
+
+    fixture.run(Command::Finish(Finish { id: TxnId(1), commits: true }));
+    assert_eq!(fixture.rejected(fenced), Rejection::StaleFence { fence: 1 });
+}
+
+/// Nodes limit their batches and their prepared transactions by the estimate.
+#[test]
+fn estimated_size_of_a_command_includes_its_owner_or_its_result() {
+    let long = "x".repeat(5_000);
+    let store = StoreResult {
+        request: request(1, None),
+        only_deletes: false,
+        result: Box::new(only(Reply::Collection(long.clone().into()))),
+        time_ms: None,
+        positions: Vec::new(),
+    };
+    for command in [acquire(&long), release(&long), Command::StoreResult(store)] {
+        assert!((long.len()..2 * long.len()).contains(&command.total_bytes()), "{}", command.total_bytes());
+    }
+}
+
 /// Prepares an increment, whose reply belongs between two replies of other groups.
 fn prepare_last(id: u128) -> Command {
     let replies = vec![Reply::Length(0), Reply::Length(2)];
@@ -255,6 +327,20 @@ fn record_of_a_cross_group_transaction_commits_and_aborts_with_it() {
 
     fixture.tick(100);
     assert_eq!(fixture.rejected(prepare_last(4)), expired(5_000));
+}
+
+/// The share with the record need not have any key of the request, so no other lock would stop the copy.
+#[test]
+fn copy_waits_for_the_transaction_that_has_locked_its_record() {
+    let Command::Prepare(mut prepare) = prepare_last(1) else { unreachable!() };
+    prepare.txn.commands.remove(0);
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Prepare(prepare));
+    assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::Locked);
+
+    fixture.run(Command::Finish(Finish { id: TxnId(1), commits: true }));
+    result_of(&fixture.run(counted(1, 5_000)));
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
 }
 
 #[test]

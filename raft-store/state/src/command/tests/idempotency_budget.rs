@@ -3,7 +3,8 @@
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{
-    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_SURPLUS_TTL_MS_MAX, IDEMPOTENCY_TTL_MS,
+    EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_ENTRY, IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS,
+    IDEMPOTENCY_SURPLUS_TTL_MS_MAX, IDEMPOTENCY_TTL_MS,
 };
 
 use super::*;
@@ -51,6 +52,14 @@ fn increment() -> Command {
 fn acquire(name: &str, owner: &str) -> Command {
     let key = Key::new(0, name.as_bytes()).unwrap();
     Command::AcquireLock(AcquireLock::new(key, owner.to_owned(), IDEMPOTENCY_TTL_MS))
+}
+
+/// Returns the time after which a refused request should be sent again.
+fn stated_wait_ms(refusal: &Reply) -> u64 {
+    let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) = refusal else {
+        panic!("not refused: {refusal:?}");
+    };
+    *retry_after_ms
 }
 
 impl Fixture {
@@ -217,10 +226,65 @@ fn refusal_states_the_time_of_the_next_expiry_although_most_records_last_longer(
     fixture.fill_share(ALICE);
 
     let refusal = fixture.run_now(keyed(ALICE, 1_000, set("small")));
-    let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) = refusal else {
-        panic!("not refused: {refusal:?}");
-    };
-    assert_eq!(retry_after_ms, 3_000 + IDEMPOTENCY_REMOVAL_MS);
+    assert_eq!(stated_wait_ms(&refusal), 3_000 + IDEMPOTENCY_REMOVAL_MS);
+}
+
+#[test]
+fn stated_wait_suffices_if_one_expiry_leaves_the_share_exactly_full() {
+    let mut fixture = Fixture::new();
+    for number in 1..=3 {
+        assert!(fixture.admits(keyed_for(1_000 * number, ANONYMOUS, number, delete(Condition::None))));
+    }
+
+    let terms = RecordTerms { budget_bytes: fixture.record_bytes() / 3 * 2, ..TERMS };
+    let refusal = fixture.run_now(keyed_with(terms, ANONYMOUS, 4, delete(Condition::None)));
+    assert_eq!(stated_wait_ms(&refusal), 2_000 + IDEMPOTENCY_REMOVAL_MS);
+}
+
+/// In a full cache, the expiry of a record that took free memory makes no space for another.
+#[test]
+fn stated_wait_ignores_the_records_in_memory_that_is_no_longer_free() {
+    let mut fixture = Fixture::new();
+    let short_lived = RecordTerms { ttl_ms: 1_000, ..TERMS };
+    let with_free_memory = RecordTerms { free_bytes: BUDGET_BYTES, ..short_lived };
+    assert!(fixture.admits(keyed_with(with_free_memory, ALICE, 1_000, increment())));
+    fixture.fill_share(ALICE);
+
+    let refusal = fixture.run_now(keyed_with(short_lived, ALICE, 1_001, increment()));
+    assert_eq!(stated_wait_ms(&refusal), IDEMPOTENCY_TTL_MS + IDEMPOTENCY_REMOVAL_MS);
+}
+
+#[test]
+fn large_record_that_exceeds_the_free_memory_is_charged_to_the_budget() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"v".repeat(4_000)));
+
+    let terms = RecordTerms { ttl_ms: 1_000, free_bytes: 1_000, ..TERMS };
+    assert!(fixture.admits(keyed_with(terms, ALICE, 0, Command::Get(Get::full(k())))));
+    assert!(fixture.0.idempotency_usage(&TERMS).fullest_percent > 25);
+}
+
+#[test]
+fn log_entry_removes_as_many_expired_records_as_keys_however_many_users_have_them() {
+    const RECORDS: usize = 640;
+    let mut fixture = Fixture::new();
+    let terms = RecordTerms { ttl_ms: TICK_MS, budget_bytes: 1 << 30, ..TERMS };
+    for number in 0..RECORDS as u64 {
+        let owner = if number % 20 == 0 { ALICE } else { BOB };
+        assert!(fixture.admits(keyed_with(terms, owner, number, increment())));
+    }
+
+    fixture.tick_for(TICK_MS);
+    let removed = RECORDS - fixture.0.record_count() as usize;
+    assert_eq!(removed, EXPIRED_REMOVED_PER_ENTRY + RECORDS / EXPIRED_PENDING_SHARE);
+}
+
+/// A replica that installs a snapshot frees its old map in parts, so that other work can continue.
+#[test]
+fn records_of_a_replaced_map_are_freed_in_parts_too() {
+    let mut fixture = Fixture::new();
+    let bytes = fixture.fill_share(ALICE);
+    assert!(fixture.0.into_dropped().free(bytes));
 }
 
 #[test]
@@ -324,24 +388,27 @@ fn any_number_of_users_stays_within_one_and_a_half_budgets() {
 
 #[test]
 fn records_of_prepared_transactions_count_towards_the_share() {
-    let mut fixture = Fixture::new();
     let result = Reply::Branched { succeeded: true, replies: vec![Reply::Length(u64::MAX); 500] };
+    for (owner, share_bytes) in [(ALICE, BUDGET_BYTES / 2), (ANONYMOUS, BUDGET_BYTES)] {
+        let mut fixture = Fixture::new();
+        for number in 0..20 {
+            let Command::Guarded(Guarded { request: Some(request), .. }) = keyed(owner, number, increment())
+            else {
+                unreachable!("the request has an idempotency key");
+            };
+            let result = Box::new(result.clone());
+            let store =
+                StoreResult { request, only_deletes: false, result, time_ms: None, positions: Vec::new() };
 
-    for number in 0..20 {
-        let Command::Guarded(Guarded { request: Some(request), .. }) = keyed(ALICE, number, increment())
-        else {
-            unreachable!("the request has an idempotency key");
-        };
-        let result = Box::new(result.clone());
-        let store =
-            StoreResult { request, only_deletes: false, result, time_ms: None, positions: Vec::new() };
-        let txn = Txn::new(Vec::new(), vec![Command::StoreResult(store)]);
-        fixture.run(Command::Prepare(Prepare::lock(TxnId(number.into()), txn)));
-    }
-    for number in 0..20 {
-        fixture.run(Command::Finish(Finish { id: TxnId(number), commits: true }));
-    }
+            // The record is not the only key of its transaction.
+            let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(k())), Command::StoreResult(store)]);
+            fixture.run(Command::Prepare(Prepare::lock(TxnId(number.into()), txn)));
+        }
+        for number in 0..20 {
+            fixture.run(Command::Finish(Finish { id: TxnId(number), commits: true }));
+        }
 
-    assert_eq!(fixture.0.record_count(), 20);
-    assert!(fixture.record_bytes() <= BUDGET_BYTES / 2, "{}", fixture.record_bytes());
+        assert_eq!(fixture.0.record_count(), 20);
+        assert!(fixture.record_bytes() <= share_bytes, "{}", fixture.record_bytes());
+    }
 }

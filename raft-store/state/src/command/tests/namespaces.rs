@@ -77,3 +77,23 @@ fn slots_arrive_only_from_a_group_with_the_same_namespaces() {
         assert_eq!(matches!(reply, Reply::Reassigned(_)), namespace_epoch == 2, "{reply:?}");
     }
 }
+
+/// A dry run has applied the TTL policies of its epoch, so it is valid only while those are unchanged.
+#[test]
+fn dry_run_commits_unless_its_own_namespace_has_changed_since() {
+    let mut epochs = NamespaceEpochs::initial();
+    for namespace in [4, 3, 4] {
+        epochs.record_change(namespace);
+    }
+    let changed_at = epochs.changed_at(3);
+    let mut fixture = Fixture::new();
+    let table = NamespaceTable { epochs, ..NamespaceTable::default() };
+    fixture.run(Command::SetNamespaces(SetNamespaces(Box::new(table))));
+
+    let commit =
+        |epoch| Command::Txn(Txn { dry_run_epoch: Some(epoch), ..Txn::new(Vec::new(), vec![write_in_3()]) });
+    assert_eq!(fixture.rejected(commit(changed_at - 1)), mismatch(None));
+    for epoch in [changed_at, changed_at + 1] {
+        assert!(matches!(fixture.run(commit(epoch)), Reply::Many(_)), "epoch {epoch}");
+    }
+}

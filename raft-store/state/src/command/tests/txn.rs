@@ -205,3 +205,13 @@ fn keys_include_watched_and_nested_keys() {
     assert_eq!(txn(vec![], vec![]).key(), None);
     assert_eq!(Command::Flush(Flush::all_slots(Some(0))).keys().count(), 0);
 }
+
+#[test]
+fn only_a_transaction_with_the_flag_or_a_share_of_it_may_use_the_memory_reserve() {
+    for allows_oom in [false, true] {
+        let txn = Txn { allows_oom, ..Txn::new(Vec::new(), vec![set("v")]) };
+        let share = Command::Prepare(Prepare::lock(TxnId(1), txn.clone()));
+        assert_eq!([Command::Txn(txn).allows_oom(), share.allows_oom()], [allows_oom; 2]);
+    }
+    assert!(!set("v").allows_oom());
+}

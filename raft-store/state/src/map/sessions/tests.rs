@@ -98,6 +98,17 @@ fn reply_is_kept_until_it_is_acknowledged() {
 }
 
 #[test]
+fn acknowledgement_out_of_order_frees_the_bytes_of_that_reply_only() {
+    let mut map = TtlMap::owning_all();
+    apply(&mut map, tag(0, 0, &[]), incr());
+    apply(&mut map, tag(1, 0, &[]), incr());
+    let two_replies_bytes = map.session_bytes();
+
+    apply(&mut map, tag(2, 0, &[1]), incr());
+    assert_eq!(map.session_bytes(), two_replies_bytes);
+}
+
+#[test]
 fn proposal_that_arrives_after_its_recovery_is_never_applied() {
     let mut map = TtlMap::owning_all();
     assert_eq!(recovered(&mut map, 1), NOT_APPLIED);
@@ -206,6 +217,12 @@ fn delegated_commit_is_rejected_if_one_proposal_is_fenced() {
     assert_eq!(recovered(&mut map, 1), NOT_APPLIED);
     let reply = apply(&mut map, None, delegated(&[0, 1], Condition::Absent));
     assert_eq!((reply, counter(&map)), (Reply::Rejected(Rejection::Missing), None));
+
+    // The coordinator finds out which proposal to leave out.
+    assert_eq!(
+        [0, 1].map(|sequence| map.refuses_proposal(ProposalId { sender: SENDER, sequence })),
+        [false, true]
+    );
     assert!(matches!(apply(&mut map, None, delegated(&[0], Condition::Absent)), Reply::Many(_)));
 }
 
