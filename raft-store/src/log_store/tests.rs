@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use openraft::storage::{
@@ -12,8 +13,9 @@ use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::time::{GroupTime, UnixTime};
-use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
+use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set, Txn};
 use quorate_wal::WalOptions;
+use quorate_wal::testing::FaultyDisk;
 use tempfile::TempDir;
 
 use super::*;
@@ -227,7 +229,7 @@ async fn purged_range_fails_for_apply_and_is_empty_for_replication() {
     let mut log = GroupLog::new(&open(&dir), 1);
     log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();
     log.purge(id(1, 4)).await.unwrap();
-    for (start, end) in [(4, 8), (0, 5), (0, 10)] {
+    for (start, end) in [(4, 8), (4, 5), (0, 5), (0, 10)] {
         assert_eq!(log.limited_get_log_entries(start, end).await.unwrap(), [], "{start}..{end}");
         let streamed: io::Result<Vec<_>> = log.entries_stream(start..end).await.try_collect().await;
         assert!(streamed.is_err(), "{start}..{end}");
@@ -235,4 +237,96 @@ async fn purged_range_fails_for_apply_and_is_empty_for_replication() {
     assert_eq!(log.limited_get_log_entries(5, 7).await.unwrap(), [blank(5), blank(6)]);
     assert!(log.limited_get_log_entries(10, 12).await.unwrap().is_empty());
     assert_eq!(log.try_get_log_entries(0..7).await.unwrap(), [blank(5), blank(6)], "as the trait allows");
+}
+
+#[tokio::test]
+async fn stream_of_a_purged_log_begins_at_its_first_entry_and_is_empty_beyond_its_last() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let mut log = GroupLog::new(&open(&dir), 1);
+    log.append((0..7).map(blank), IOFlushed::noop()).await.unwrap();
+    log.purge(id(1, 4)).await.unwrap();
+
+    let whole: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
+    let beyond: Vec<_> = log.entries_stream(7..9).await.try_collect().await.unwrap();
+    assert_eq!((whole, beyond), (vec![blank(5), blank(6)], Vec::new()));
+}
+
+#[tokio::test]
+async fn stream_fails_instead_of_skipping_entries_that_are_purged_meanwhile() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let mut log = GroupLog::new(&open(&dir), 1);
+    log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();
+
+    // With a limit of one byte, each batch has one entry.
+    let mut batches = Box::pin(batch_stream(log.clone(), 0..10, 1, true));
+    assert_eq!(batches.try_next().await.unwrap(), Some(vec![blank(0)]));
+    log.purge(id(1, 7)).await.unwrap();
+    assert!(batches.try_collect::<Vec<_>>().await.is_err());
+}
+
+#[tokio::test]
+async fn published_state_has_the_stored_vote_and_all_later_ones_until_it_is_withdrawn() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let mut log = GroupLog::new(&open(&dir), 1);
+    log.save_vote(&Vote::new(3, 2)).await.unwrap();
+    drop(log);
+
+    let mut log = GroupLog::new(&open(&dir), 1);
+    let published = log.publish().await.unwrap();
+    assert_eq!((published.vote(), published.membership()), (Some(LeaderId::new(3, 2)), None));
+
+    log.save_vote(&Vote::new(4, 3)).await.unwrap();
+    log.append([members(0), members(1), blank(2)], IOFlushed::noop()).await.unwrap();
+    assert_eq!((published.vote(), published.membership()), (Some(LeaderId::new(4, 3)), Some(id(1, 1))));
+
+    published.withdraw();
+    assert_eq!(published.vote(), None);
+}
+
+fn delete() -> Command {
+    Command::Delete(Delete { key: Key::new(DEFAULT_NAMESPACE, b"key").unwrap(), condition: Condition::None })
+}
+
+#[tokio::test]
+async fn only_the_skipped_commands_of_its_own_group_are_replaced() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let address = |group, index| CommandAddress { group, term: 1, index, position: 0 };
+    let mut log = GroupLog::new(&open(&dir), 1).skipping(&[address(1, 0), address(2, 1)]);
+    log.append([command(0, &delete()), command(1, &delete())], IOFlushed::noop()).await.unwrap();
+
+    let no_op = Command::Txn(Txn::new(Vec::new(), Vec::new()));
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), [command(0, &no_op), command(1, &delete())]);
+}
+
+#[tokio::test]
+async fn append_is_acknowledged_before_its_sync_only_if_all_its_entries_allow_that() {
+    let deferrable = |index| {
+        let mut batch = BatchBuilder::new();
+        batch.push(&delete());
+        batch.defer_sync();
+        RaftEntry {
+            log_id: id(1, index),
+            payload: Payload::Normal(batch.finish(GroupTime::ZERO, UnixTime::ZERO)),
+        }
+    };
+    let options = WalOptions {
+        segment_bytes: 64 << 10,
+        sync_within: Duration::from_secs(3_600),
+        ..WalOptions::default()
+    };
+    let (shared, mut steps) = SharedLog::open_stepped(Arc::new(FaultyDisk::default()), options).unwrap();
+    let mut log = GroupLog::new(&shared, 1);
+
+    // The first deferred append syncs the marker that announces such appends.
+    for (entries, syncs) in [
+        (vec![deferrable(0)], 1),
+        (vec![deferrable(1), deferrable(2)], 0),
+        (vec![deferrable(3), command(4, &delete())], 1),
+        (vec![blank(5), deferrable(6)], 1),
+    ] {
+        let syncs_before = shared.stats().syncs;
+        log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
+        steps.step();
+        assert_eq!(shared.stats().syncs - syncs_before, syncs, "{entries:?}");
+    }
 }
