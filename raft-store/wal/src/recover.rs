@@ -321,7 +321,7 @@ impl SegmentScan {
             let bytes = window.at(from, BATCH_HEADER_BYTES)?;
             let Some(last) = bytes.len().checked_sub(BATCH_HEADER_BYTES) else { return Ok(()) };
             let Some((distance, head)) = next_batch_header(segment_id, bytes, 0) else {
-                from += last / frame::ALIGN * frame::ALIGN + frame::ALIGN;
+                from += (last + 1).next_multiple_of(frame::ALIGN);
                 continue;
             };
 

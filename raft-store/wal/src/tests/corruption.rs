@@ -10,7 +10,7 @@ use crate::disk::Disk;
 use crate::end_record::EndRecord;
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, parse, segment_name};
 use crate::operation::LogChange;
-use crate::options::WalOptions;
+use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
 use crate::record::LogEntry;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{WalError, frame};
@@ -28,7 +28,7 @@ fn log(batches: u64) -> FaultyDisk {
 }
 
 /// Returns the start and end offsets of each valid batch in a segment.
-fn batches(disk: &FaultyDisk, segment: u64) -> Vec<(usize, usize)> {
+pub(super) fn batches(disk: &FaultyDisk, segment: u64) -> Vec<(usize, usize)> {
     let bytes = disk.bytes(&segment_name(segment));
     let next = |at: usize| {
         parse(SegmentId { salt: OPTIONS.salt, segment }, &bytes[at..]).map(|frame| (at, at + frame.end))
@@ -301,4 +301,52 @@ fn torn_batch_header_proves_previous_batch_was_durable() {
     disk.flip(&segment_name(1), last.0 * 8);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();
     assert!(matches!(error, WalError::Corrupt { offset, .. } if offset == last.0 as u64), "{error}");
+}
+
+/// Recovery searches for a later batch in steps of `READ_BYTES`, and must miss no offset between two steps.
+#[test]
+fn zeroed_batch_of_any_length_is_detected_by_the_seal_after_it() {
+    for len in (0..5 * READ_BYTES).step_by(frame::ALIGN) {
+        let disk = FaultyDisk::default();
+        let mut wal = TestWal::open(&disk).unwrap();
+        for (index, len) in [(0, 20), (1, len)] {
+            wal.append(1, vec![entry(index, len)]);
+            assert!(wal.flush());
+        }
+        wal.writer.seal(&wal.memory).complete();
+
+        let (start, end) = batches(&disk, 1)[1];
+        disk.open(&segment_name(1)).unwrap().write_at(start as u64, &vec![0; end - start]).unwrap();
+        reset_end_record(&disk);
+        let opened = TestWal::open(&disk).map(|_| ());
+        assert!(
+            matches!(opened, Err(WalError::Corrupt { offset, .. }) if offset == start as u64),
+            "{len} bytes"
+        );
+    }
+}
+
+#[test]
+fn restarted_log_is_sealed_unless_it_ends_with_a_seal() {
+    let disk = log(3);
+    for _ in 0..2 {
+        let mut wal = TestWal::open(&disk).unwrap();
+        wal.writer.seal(&wal.memory).complete();
+        assert_eq!(batches(&disk, 1).len(), 4);
+    }
+}
+
+/// The index stores a segment's number in 32 bits, so it would confuse such a segment with another.
+#[test]
+fn segment_number_above_the_maximum_is_refused() {
+    for segment in [SEGMENT_NUMBER_MAX, SEGMENT_NUMBER_MAX + 1] {
+        let disk = FaultyDisk::default();
+        EndRecord::default().create(&disk).unwrap();
+        let header = frame::header(SegmentId { salt: OPTIONS.salt, segment });
+        disk.create(&segment_name(segment)).unwrap().write_at(0, &header).unwrap();
+
+        // The segment has no batch, so the log is refused in any case.
+        let error = TestWal::open(&disk).map(|_| ()).unwrap_err().to_string();
+        assert_eq!(error.contains("exceeds the maximum"), segment > SEGMENT_NUMBER_MAX, "{error}");
+    }
 }

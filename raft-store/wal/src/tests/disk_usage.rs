@@ -3,13 +3,18 @@
 //! With the harness's `OPTIONS`, a segment fits about nine of these tests' entries, and compaction begins
 //! above three segments. An entry is *live* until it is purged or truncated, and *dead* afterwards.
 
+use std::time::Duration;
+
 use quorate_primitives::GroupId;
 
+use super::corruption::batches;
 use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::SpaceLimits;
 use crate::disk::Disk as _;
+use crate::disk_full::reserve;
+use crate::frame::segment_name;
 use crate::operation::LogChange;
-use crate::options::WalOptions;
+use crate::options::{RELOCATED_BYTES_PER_BATCH, WalOptions};
 use crate::testing::FaultyDisk;
 
 /// The number of files in a log's directory that are neither segments nor spares.
@@ -253,4 +258,112 @@ fn log_that_is_mostly_live_does_not_shrink() {
     let files = disk.list().unwrap();
     shrink(&mut wal);
     assert_eq!(disk.list().unwrap(), files);
+}
+
+fn has_shrink_step(wal: &TestWal) -> bool {
+    wal.writer.has_shrink_step(&wal.memory.lock())
+}
+
+/// This log is neither long nor has it a sparse oldest segment, so only the shrinking moves its entries. More
+/// than a quarter of it is live after the first of them have been moved.
+#[test]
+fn shrinking_continues_until_all_old_files_are_gone_and_then_ends() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open_with(&disk, WalOptions { segments_max: 100, ..OPTIONS }).unwrap();
+    for round in 0..8 {
+        write(&mut wal, 2, round * 4..round * 4 + 4);
+        write(&mut wal, 1, round * 8..round * 8 + 8);
+    }
+    purge(&mut wal, 1, 63);
+    let last_old_segment = *wal.memory.lock().files.keys().last().unwrap();
+    shrink(&mut wal);
+    assert_eq!(wal.memory.lock().files.keys().next(), Some(&(last_old_segment + 1)));
+
+    let relocated_bytes = wal.memory.lock().stats.relocated_bytes;
+    write(&mut wal, 1, 64..100);
+    assert_eq!(wal.memory.lock().stats.relocated_bytes, relocated_bytes);
+}
+
+/// The writer's thread does not sleep while it has such a step.
+#[test]
+fn log_has_a_shrink_step_only_if_the_step_can_run() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 1, 0..1);
+    assert!(!has_shrink_step(&wal));
+
+    shrink(&mut wal);
+    wal.writer.retry(&wal.memory);
+    assert!(!has_shrink_step(&wal), "the shrinking has ended");
+
+    wal.memory.lock().shrink_requested = true;
+    assert!(has_shrink_step(&wal));
+
+    disk.set_capacity(Some(disk.used()));
+    wal.append(1, vec![entry(1, 10_000)]);
+    assert!(!wal.flush() && !has_shrink_step(&wal), "an append is stalled");
+}
+
+#[test]
+fn idle_compaction_frees_segments_although_the_live_entries_fill_several() {
+    let mut wal = TestWal::open(&FaultyDisk::default()).unwrap();
+    for round in 0..40 {
+        write(&mut wal, 2, round..round + 1);
+        write(&mut wal, 1, round * 9..round * 9 + 9);
+    }
+    purge(&mut wal, 1, 359);
+    let segments = wal.segments();
+
+    while wal.compact() {}
+    assert!(wal.segments() < segments / 2, "{} of {segments}", wal.segments());
+}
+
+/// The writer's thread does not sleep while compaction continues.
+#[test]
+fn idle_compaction_ends_if_a_partly_moved_segment_is_purged() {
+    let options = WalOptions { segment_bytes: 8 * RELOCATED_BYTES_PER_BATCH, segments_max: 2, ..OPTIONS };
+    let mut wal = TestWal::open_with(&FaultyDisk::default(), options).unwrap();
+
+    // A batch relocates only one of these entries, and seven of them fill a segment.
+    for (group, count) in [(2, 4), (1, 24)] {
+        for index in 0..count {
+            wal.append(group, vec![entry(index, RELOCATED_BYTES_PER_BATCH as usize - 100)]);
+            assert!(wal.flush());
+        }
+    }
+    purge(&mut wal, 1, 23);
+    assert!(wal.compact());
+
+    purge(&mut wal, 2, 3);
+    assert!(!wal.compact());
+}
+
+/// Each new segment begins with a checkpoint, which grows with the groups and with their deferred appends.
+#[test]
+fn append_of_any_size_leaves_the_reserve_free_however_many_groups_there_are() {
+    let options = WalOptions { segments_max: 100, sync_within: Duration::MAX, ..OPTIONS };
+    for groups in [0, 5, 40] {
+        let disk = FaultyDisk::default();
+        let mut wal = TestWal::open_with(&disk, options).unwrap();
+        for group in 2..2 + groups {
+            wal.change(LogChange::Vote { group, vote: vec![1; 20].into() }).unwrap();
+            for index in 0..2 {
+                wal.change(LogChange::Append { group, entries: vec![entry(index, 1)], deferred: true })
+                    .unwrap();
+                assert!(wal.flush());
+                wal.memory.lock().view.groups.get_mut(&group).unwrap().committed = Some(id(index, 1));
+            }
+            purge(&mut wal, group, 0);
+        }
+
+        for (index, len) in (0..2_400).step_by(8).enumerate() {
+            wal.append(1, vec![entry(index as u64, len)]);
+            assert!(wal.flush());
+
+            let segment = *wal.memory.lock().files.keys().last().unwrap();
+            let &(_, end) = batches(&disk, segment).last().unwrap();
+            let free_bytes = disk.bytes(&segment_name(segment)).len() - end;
+            assert!(free_bytes as u64 >= reserve(options.segment_bytes), "{groups} groups, {len} bytes");
+        }
+    }
 }

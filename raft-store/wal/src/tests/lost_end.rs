@@ -165,6 +165,13 @@ fn cut_that_removes_only_unused_space_is_harmless() {
 }
 
 #[test]
+fn shortened_preallocated_segment_is_replaced_at_the_start() {
+    let disk = cut(&Process::with(ENTRIES).stop(), ACTIVE + 1, 2 * HEADER_BYTES);
+    let process = Process::open(&disk).unwrap();
+    assert_eq!(process.disk.bytes(&segment_name(ACTIVE + 1)).len() as u64, UNHURRIED.segment_bytes);
+}
+
+#[test]
 fn zeroed_tail_is_refused_after_a_clean_stop_or_a_restart() {
     let restarted = Process::open(&Process::with(ENTRIES).kill()).unwrap().kill();
 

@@ -13,4 +13,5 @@ mod format_stability;
 mod harness;
 mod lost_end;
 mod manual_driver;
+mod stats;
 mod threads;
