@@ -90,10 +90,12 @@ fn delay_applies_to_one_direction() {
     let mut echo = Echo::start();
     let delay = Duration::from_millis(120);
     echo.add_fault(&[(NODE, CLIENTS)], Conditions { delay, ..Conditions::default() });
-    let took = echo.round_trip().unwrap();
-    assert!(took >= delay, "{took:?}");
+
+    // The fastest of ten round trips tolerates a busy machine. A delay in both directions would double it.
+    let took: Duration = (0..10).map(|_| echo.round_trip().unwrap()).min().unwrap();
+    assert!((delay..2 * delay).contains(&took), "{took:?}");
+
     echo.network.update_faults(|weather| weather.remove(7));
-    // Use the fastest of ten round trips, to tolerate a busy machine.
     let took: Duration = (0..10).map(|_| echo.round_trip().unwrap()).min().unwrap();
     assert!(took < delay, "{took:?}");
 }

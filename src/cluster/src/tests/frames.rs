@@ -131,8 +131,11 @@ fn read_that_must_wait_is_sent_again_alone() {
         // batched with the other read at first.
         write(&node, super::idle::expiring("due", 10)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(15)).await;
-        let [due, other] = ["due", "key"].map(|name| read(&node, name, Consistency::Linearizable));
-        assert_eq!(tokio::join!(due, other), (Ok(None), Ok(Some("value".into()))));
+        let timed_read = async |name| (read(&node, name, Consistency::Linearizable).await, Instant::now());
+        let ((due, due_at), (other, other_at)) = tokio::join!(timed_read("due"), timed_read("key"));
+
+        assert_eq!((due, other), (Ok(None), Ok(Some("value".into()))));
+        assert!(other_at < due_at, "the other read has waited too");
     });
 }
 

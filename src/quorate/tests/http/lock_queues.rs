@@ -1,6 +1,7 @@
 //! The waiters of a lock get it in the order of their arrival, at any node and in either protocol.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_group::limits::LOCK_PLACES_MAX;
 use quorate_group::{Group, LockRequest, NoPlace};
@@ -159,7 +160,11 @@ async fn waiter_with_too_long_a_ttl_is_refused_without_waiting_and_loses_its_pla
     acquire(client, "waiter", "?keep_place=true").await.not_applied(423, "locked");
 
     let too_long = json!({"owner": "waiter", "ttl_ms": 800_000}).to_string();
-    client.put(&format!("{LOCK}?wait=60s&keep_place=true"), &too_long).await.problem(422, "invalid-value");
+    let path = format!("{LOCK}?wait=60s&keep_place=true");
+
+    // A waiter's last attempt would be refused too, but only after the whole wait.
+    let response = tokio::time::timeout(Duration::from_secs(20), client.put(&path, &too_long)).await;
+    response.expect("the request has waited").problem(422, "invalid-value");
     assert_eq!(leader(&cluster).await.lock_queues().waiters(), 0);
     cluster.stop().await;
 }
