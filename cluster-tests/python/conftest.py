@@ -52,6 +52,8 @@ def pytest_addoption(parser):
         help="deployment: three machines, and how to run a command as root",
     )
     add("--jobs", type=int, default=2, help="docs: pages to run concurrently")
+    add("--minutes", type=float, default=10, help="soak: the duration: %(default)s")
+    add("--memory-max", default="256MiB", metavar="SIZE", help="soak: each node's limit, or `default`: %(default)s")
     add("--speedup", type=int, default=10, help="drill: divides the durations in the alert rules")
     add(
         "--scale",

@@ -32,14 +32,15 @@ class Certificates:
         return context
 
 
-def secure_cluster(testbed, certificates):
-    """Returns a cluster with TLS and authentication, which has not been started."""
+def secure_cluster(testbed, certificates, flags=(), **options):
+    """Returns a cluster with TLS and authentication, which has not been started. The options are those of `Cluster`."""
     token, token_file = secrets.token_urlsafe(32), testbed.directory / "root-token"
     token_file.touch(0o600)
     token_file.write_text(token)
 
-    flags = ["--tls-ca", certificates.ca_file, "--auth", "--root-token-file", token_file]
-    cluster = Cluster(testbed, flags=flags, tls=ssl.create_default_context(cafile=certificates.ca_file), token=token)
+    flags = ["--tls-ca", certificates.ca_file, "--auth", "--root-token-file", token_file, *flags]
+    tls = ssl.create_default_context(cafile=certificates.ca_file)
+    cluster = Cluster(testbed, flags=flags, tls=tls, token=token, **options)
     for node in cluster.nodes:
         certificate, key = certificates.files_of(node.id)
         node.command += ["--tls-cert", certificate, "--tls-key", key]
