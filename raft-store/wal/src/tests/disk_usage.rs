@@ -356,7 +356,14 @@ fn append_of_any_size_leaves_the_reserve_free_however_many_groups_there_are() {
             purge(&mut wal, group, 0);
         }
 
-        for (index, len) in (0..2_400).step_by(8).enumerate() {
+        for (index, len) in (0..4_000).step_by(8).enumerate() {
+            // A checkpoint clears the markers of deferred appends, so each case needs new ones.
+            for group in 2..2 + groups {
+                let entries = vec![entry(index as u64 + 2, 1)];
+                wal.change(LogChange::Append { group, entries, deferred: true }).unwrap();
+            }
+            assert!(wal.flush());
+
             wal.append(1, vec![entry(index as u64, len)]);
             assert!(wal.flush());
 
