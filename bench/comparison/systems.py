@@ -168,6 +168,13 @@ class Quorate(System):
         """Sets the limit of every node. The default policy evicts keys that have a TTL."""
         self.query(0, "CONFIG", "SET", "maxmemory", limit_bytes)
 
+        # Just after heavy writes, a node can be above a lower limit without any key to evict, and refuses writes.
+        def is_within_limit():
+            used = re.findall(r"^quorate_memory_bytes (\S+)$", self.metrics(), re.MULTILINE)
+            return max(map(float, used)) < limit_bytes / 2
+
+        self.wait_until("the release of the memory", is_within_limit)
+
     def metrics(self):
         return "\n".join(self.machines.client.call("http", f"http://{node}/metrics") for node in self.endpoints("http"))
 
