@@ -18,8 +18,8 @@ CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
 # The width for a throughput, followed by its multiple of that of the smallest cluster.
 SCALING_VALUE_WIDTH = 92
-# The names of the faults are short, and that chart has the most columns.
-FAILOVER_LABEL_WIDTH = 195
+# The names of the faults and their values are short, and that chart has the most columns.
+FAILOVER_LABEL_WIDTH, FAILOVER_VALUE_WIDTH = 195, 48
 # The chart has its own background, because a page's theme need not match the browser's. The bars' colours are from the
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
@@ -229,7 +229,7 @@ def failover(record):
     systems.sort(key=lambda system: (not system.endswith(HTTP_SUFFIX), system.startswith("Valkey")))
     headings = [with_client(system).split(", ") for system in systems]
     title = "Failover of Quorate, of etcd, and of Valkey with Sentinel"
-    chart = Chart(title, systems, label_width=FAILOVER_LABEL_WIDTH, headings=headings)
+    chart = Chart(title, systems, FAILOVER_VALUE_WIDTH, FAILOVER_LABEL_WIDTH, headings=headings)
     for heading, table, label in (
         ("Longest pause after a fault of the primary (median)", tables.PAUSES, "{:.2f} s"),
         ("Writes that failed after a timeout of 1 s or with an error (median)", tables.ERRORS, "{:,.0f}"),
