@@ -172,7 +172,7 @@ impl Election {
 
     fn may_campaign(&self) -> bool {
         let votes = metrics_of(&self.raft).membership_config.voter_ids().any(|voter| voter == self.node);
-        votes && self.is_log_complete()
+        votes && self.transport.is_serving() && self.is_log_complete()
     }
 
     /// Returns whether this replica's log is at least as up to date as it has ever been, so that the replica

@@ -334,6 +334,10 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // A node that is still loading other groups must not lead, because it accepts no forwarded request.
+        if !self.network.transport.is_serving() {
+            return Err(rpc_error(CallError::NotSent("this node does not serve its peers yet".into())));
+        }
         if self.network.pre_votes.suppresses(&request) {
             return Err(rpc_error(CallError::NotSent("a stall has delayed the leader's heartbeats".into())));
         }

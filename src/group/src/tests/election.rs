@@ -180,3 +180,33 @@ async fn a_vote_that_was_not_stored_is_not_reported() {
     let summary = replica.status().summary();
     assert!(summary.term < Some(unstored) && summary.leader.is_none(), "{summary:?}");
 }
+
+/// A node that is still loading other groups would be a leader to which no request can be forwarded.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn replica_does_not_campaign_before_its_node_serves() {
+    let mut rig = TestGroup::three().await;
+    let leader = rig.leader().await;
+    rig.write(&VOTERS, set("key", 1)).await;
+    rig.converged(&VOTERS).await;
+    let [starting, witness] = rig.others(&[leader])[..] else { panic!("three nodes") };
+
+    // The starting replica receives nothing even once it serves, so it always has a reason to campaign.
+    rig.filter(starting).drop_if(|_| true);
+    rig.restart_without_serving(starting).await;
+    let restarted_at = Instant::now();
+    let requests = |service| {
+        let seen = rig.filter(witness).seen(service);
+        seen.iter().filter(|seen| seen.from == starting && seen.at > restarted_at).count()
+    };
+
+    // A refused connection shows that the leader is down, which starts a fast failover too.
+    rig.cut(starting, leader);
+    let body = wire::body(GROUP, |_| {});
+    rig.transport(starting).call(leader, Lane::Control, wire::MAY_LEAD, body, LONG).await.unwrap_err();
+
+    pass(4 * rig.lease()).await;
+    assert_eq!([wire::POLL, wire::PRE_VOTE, wire::VOTE].map(requests), [0, 0, 0]);
+
+    rig.serve(starting);
+    until("it campaigns in both ways", || requests(wire::POLL) > 0 && requests(wire::PRE_VOTE) > 0).await;
+}

@@ -183,6 +183,22 @@ impl TestGroup {
         closed
     }
 
+    /// Restarts a node that has other groups to load. It can call its peers, but accepts no call of theirs
+    /// until [`Self::serve`].
+    pub(super) async fn restart_without_serving(&mut self, node: NodeId) {
+        let deps = &mut self.replicas.get_mut(&node).unwrap().deps;
+        deps.transport.shutdown().await;
+        deps.transport = bind(node, &deps.raft).await;
+
+        self.restart(node).await;
+        self.heal();
+    }
+
+    /// Lets a node accept calls after [`Self::restart_without_serving`].
+    pub(super) fn serve(&self, node: NodeId) {
+        self.transport(node).serve(self.replicas[&node].filter.clone());
+    }
+
     /// Stops a node's replica and frees its disk space. Returns where its log ended.
     pub(super) async fn clear(&mut self, node: NodeId) -> LogFloor {
         let replica = &self.replicas[&node];
@@ -301,12 +317,7 @@ impl TestGroup {
 
 impl Replica {
     async fn start(node: NodeId, dir: PathBuf, raft: Arc<openraft::Config>) -> Self {
-        let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        // There is no liveness thread, because it would relay around the cut links. So a slow entry looks
-        // like a failure, and a long lease keeps the leader only if the failure detector waits longer too.
-        let heartbeat = Duration::from_millis(raft.election_timeout_max / 6);
-        let config = TransportConfig { node, listen, net: Net::Tcp, heartbeat };
-        let transport = Transport::bind(config).await.unwrap();
+        let transport = bind(node, &raft).await;
         let snapshots = FaultySnapshots::default().open_store().unwrap();
         let log = reopened(dir.join("log")).await;
         let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));
@@ -338,6 +349,14 @@ impl Replica {
         deps.transport.serve(filter.clone());
         Self { deps, filter, dir }
     }
+}
+
+async fn bind(node: NodeId, raft: &openraft::Config) -> Transport {
+    let listen = (Ipv4Addr::LOCALHOST, 0).into();
+    // There is no liveness thread, because it would relay around the cut links. So a slow entry looks like a
+    // failure, and a long lease keeps the leader only if the failure detector waits longer too.
+    let heartbeat = Duration::from_millis(raft.election_timeout_max / 6);
+    Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
 }
 
 /// Opens a log, with retries, because a replica that was just stopped may still hold its lock for a moment.

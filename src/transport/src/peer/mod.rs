@@ -266,7 +266,7 @@ impl Transport {
     /// Starts to serve peers. Only the first call has an effect, and none after [`Self::shutdown`].
     pub fn serve(&self, handler: Arc<dyn Handler>) {
         let shared = &self.shared;
-        if shared.context.is_stopped() || *shared.is_serving.borrow() {
+        if shared.context.is_stopped() || self.is_serving() {
             return;
         }
         *shared.handler.lock() = Some(Arc::clone(&handler));
@@ -278,6 +278,12 @@ impl Transport {
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
         let statuses = liveness::send_statuses(shared.clone(), Handle::current().metrics());
         shared.context.spawn_for(Lane::Liveness, shared.context.task_monitor.essential("liveness", statuses));
+    }
+
+    /// Returns whether [`Self::serve`] has been called. Until then, this node can call its peers, but they
+    /// cannot call it.
+    pub fn is_serving(&self) -> bool {
+        *self.shared.is_serving.borrow()
     }
 
     /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop
