@@ -23,7 +23,7 @@ BATCH_VALUES = 20
 WRITERS = 4
 COUNTERS = 4
 # These rates are for each task.
-INCREMENTS_PER_SECOND, READS_PER_SECOND, PERMANENT_KEYS_PER_SECOND = 25, 100, 10
+INCREMENTS_PER_SECOND, READS_PER_SECOND, PERMANENT_KEYS_PER_SECOND = 10, 50, 10
 
 
 def value_of(key):
@@ -56,10 +56,10 @@ class Load:
         return result
 
     async def write_values(self, writer, per_second, short_ttl_s):
-        """Every other batch expires soon. The rest outlives the run, so only eviction can remove it."""
+        """Every fifth batch expires soon. The rest outlives the run, so only eviction can remove it."""
         async for batch in self.paced(per_second / BATCH_VALUES):
             keys = [f"value:{writer}:{batch}:{number}" for number in range(BATCH_VALUES)]
-            ttl_s = short_ttl_s if batch % 2 else 2 * self.seconds
+            ttl_s = short_ttl_s if batch % 5 == 0 else 2 * self.seconds
             await self.timed(self.client.set_many({key: value_of(key) for key in keys}, ttl=ttl_s))
             self.last_batches[writer] = batch
             self.counts["values"] += BATCH_VALUES

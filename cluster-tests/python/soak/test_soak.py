@@ -2,12 +2,11 @@
 
 load.py is the application, and checks every reply. This module injects the faults, and checks that the nodes' memory,
 disk space, open files and threads level off. One node is never killed, because a restart would hide a leak.
-
-All rates follow from --minutes and --memory-max, so that a short run with a small cache has the same course as a long one.
 """
 
 import contextlib
 import json
+import math
 import os
 import re
 import statistics
@@ -28,8 +27,10 @@ MIB = 1 << 20
 GROUP = 1
 # This is the size of the values of load.py.
 VALUE_BYTES = 4000
-# The load writes this many times the memory limit. Half of it expires, so the cache is full after a fifth of the run.
-TURNOVERS = 10
+# Three nodes and the application sustain this rate on two cores, also while one node catches up.
+VALUES_PER_SECOND = 1000
+# In load.py, this share of the values outlives the run, and so fills the cache.
+LASTING_SHARE = 4 / 5
 # The short TTL is this share of the run. That is less than a new key stays in a full cache, so some keys expire there too.
 SHORT_TTL_SHARE = 1 / 200
 KILL_INTERVAL_S_MAX, KILLS_MIN = 300, 5
@@ -206,13 +207,15 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
     cluster = secure_cluster(testbed, certificates, flags=flags, groups=1, rebalance=True).start()
     survivor, *victims = cluster.nodes
 
-    # The client prefers its first endpoint, so kills hit its own node too.
     seconds = options.minutes * 60
-    values_per_second = TURNOVERS * metric(survivor, "quorate_memory_max_bytes") / VALUE_BYTES / seconds
-    command = [testbed.directory / "python/bin/python", Path(__file__).with_name("load.py"), seconds, values_per_second]
+    fill_s = metric(survivor, "quorate_memory_max_bytes") / (VALUE_BYTES * VALUES_PER_SECOND * LASTING_SHARE)
+    assert fill_s <= EARLY[0] * seconds, f"this memory limit needs --minutes {math.ceil(fill_s / EARLY[0] / 60)} or more"
+
+    # The client prefers its first endpoint, so kills hit its own node too.
+    command = [testbed.directory / "python/bin/python", Path(__file__).with_name("load.py"), seconds, VALUES_PER_SECOND]
     command += [SHORT_TTL_SHARE * seconds, certificates.ca_file, *(node.url for node in (*victims, survivor))]
     load = testbed.start("load", *command, env={"QUORATE_TOKEN": application_token(cluster)})
-    print(f"\n{options.minutes:g} minutes with {values_per_second:.0f} values a second")
+    print()
 
     soak = Run(cluster, load, seconds)
     removed_early = inject_faults(soak, survivor, victims)
@@ -226,6 +229,6 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
     assert not grown, grown
 
     # Without these, the run would not have tested a full cache.
-    assert counts["values"] >= 0.9 * values_per_second * seconds, "the cluster did not keep up with the load"
+    assert counts["values"] >= 0.9 * VALUES_PER_SECOND * seconds, "the cluster did not keep up with the load"
     assert counts["hits"] and counts["misses"]
     assert all(0 < removed_early[cause] < removed[cause] for cause in removed), (removed_early, removed)
