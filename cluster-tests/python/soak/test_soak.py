@@ -161,20 +161,25 @@ def removed_keys(node):
     return {cause: metric(node, f"quorate_{cause}_total") for cause in ("expired", "evicted")}
 
 
-def check_levels(soak, name, nodes):
-    """Prints the levels of these nodes, and returns those that have grown.
+def level(soak, nodes, resource, part):
+    """Returns the lower quartile of the samples. A leak raises it, but a snapshot that is written or sent does not."""
+    return statistics.quantiles(soak.usage(nodes, resource, part))[0]
 
-    A level is the lower quartile of the samples. A leak raises it, but a snapshot that is written or sent does not.
-    """
+
+def check_levels(soak, name, nodes, survivor):
+    """Prints the levels of these nodes, and returns those that have grown."""
     grown = []
     for resource, (factor, amount) in GROWTH_MAX.items():
-        early, late = (statistics.quantiles(soak.usage(nodes, resource, part))[0] for part in (EARLY, LATE))
+        early, late = (level(soak, nodes, resource, part) for part in (EARLY, LATE))
         peak = max(soak.usage(nodes, resource))
+
+        # A restarted node opens sled's 78 files only for its next snapshot, and so returns to the survivor's level.
+        usual = max(early, level(soak, [survivor], resource, EARLY)) if resource == "files" else early
 
         unit, suffix = (MIB, " in MiB") if resource in ("memory", "disk") else (1, "")
         levels = f"{resource} of {name}{suffix}: {early / unit:.0f} early, {late / unit:.0f} late"
         print(f"{levels}, and at most {peak / unit:.0f}")
-        if late > early * factor + amount:
+        if late > usual * factor + amount:
             grown.append(levels)
     return grown
 
@@ -223,7 +228,8 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
     removed = removed_keys(survivor)
     print(counts, removed)
 
-    grown = check_levels(soak, "the surviving node", [survivor]) + check_levels(soak, "the killed nodes", victims)
+    grown = check_levels(soak, "the surviving node", [survivor], survivor)
+    grown += check_levels(soak, "the killed nodes", victims, survivor)
     report_plan(soak, int(metric(survivor, "quorate_group_keys")))
     check_replicas(survivor)
     assert not grown, grown
