@@ -1,4 +1,7 @@
-"""Compares a topic with a cluster: `compare.py BROKER TOPIC HTTP-PORT`. Reads until the last record of each key is what the cluster has."""
+"""Compares a topic with a cluster: `compare.py BROKER TOPIC HTTP-PORT NAMESPACE…`.
+
+Reads until the last record of each key is what the cluster has. The namespaces must not share a key name.
+"""
 
 import json
 import sys
@@ -10,22 +13,23 @@ from kafka import KafkaConsumer, TopicPartition
 SECONDS_MAX = 60
 
 
-def stored(port):
-    """The version of each key in the cluster."""
+def stored(port, namespace):
+    """The version of each key in a namespace."""
     versions, cursor = {}, ""
     while cursor is not None:
-        url = f"http://127.0.0.1:{port}/v1/kv/default?limit=1000{cursor and '&cursor=' + cursor}"
+        url = f"http://127.0.0.1:{port}/v1/kv/{namespace}?limit=1000{cursor and '&cursor=' + cursor}"
         page = json.load(urllib.request.urlopen(url))
         versions.update((entry["key"], entry["version"]) for entry in page["entries"])
         cursor = page["cursor"]
     return versions
 
 
-def main(broker, topic, port):
+def main(broker, topic, port, *namespaces):
     consumer = KafkaConsumer(bootstrap_servers=broker, enable_auto_commit=False)
     consumer.assign([TopicPartition(topic, number) for number in consumer.partitions_for_topic(topic)])
     consumer.seek_to_beginning()
-    expected, mirrored, records = stored(port), {}, 0
+    expected = {key: version for namespace in namespaces for key, version in stored(port, namespace).items()}
+    mirrored, records = {}, 0
     deadline = time.monotonic() + SECONDS_MAX
     while mirrored != expected:
         if time.monotonic() > deadline:
