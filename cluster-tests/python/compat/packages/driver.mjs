@@ -118,7 +118,10 @@ const operations = {
     return Object.fromEntries(await cache.getOrLoadMany(request.keys, loader, loadOptions(request)));
   },
 
-  invalidate: (request) => cache.invalidate(request.tags, isHttp ? callOptions(request) : undefined).then(() => true),
+  async invalidate(request) {
+    await (isHttp ? cache.invalidate(request.tags, callOptions(request)) : cache.invalidate(request.tags));
+    return true;
+  },
 
   async delete({ keys, ...request }) {
     const deleteOne = (key) => client.delete(key, callOptions(request));
