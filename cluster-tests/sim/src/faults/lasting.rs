@@ -61,16 +61,24 @@ impl Nemesis {
     /// Sets the lasting conditions of all links. Those within the majority work, but may be as slow as the
     /// product supports. The others get a random fault, or none.
     fn degrade_for_good(&mut self, cluster: &Cluster, all: &[u64], majority: &BTreeSet<u64>) {
+        // A leader is replaced for its slowness alone if the majority's links are fast, and all its own are
+        // slow but still renew its lease. Independent choices would test that in one simulation of a hundred.
+        let has_slow_minority = self.random.random_bool(0.15);
+
         let mut good = cluster.plan.link;
         let one_way_max_ns = cluster.plan.round_trip_supported_ns() / 2;
-        if self.random.random_bool(0.5) {
+        if !has_slow_minority && self.random.random_bool(0.5) {
             good.latency_ns = self.random.random_range(one_way_max_ns / 4..=one_way_max_ns);
             good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
         }
 
-        // In half of the simulations, all links outside the majority get the same fault. Independent faults
-        // rarely make all links of one node slow, or cut all of its incoming links.
-        let common = self.random.random_bool(0.5).then(|| self.lasting_fault(good));
+        // In half of the other simulations, all links outside the majority get the same fault too.
+        // Independent faults rarely cut all incoming links of one node.
+        let common = if has_slow_minority {
+            Some([Some(Link { latency_ns: SLOW_NS.0, ..good }); 2])
+        } else {
+            self.random.random_bool(0.5).then(|| self.lasting_fault(good))
+        };
 
         for (position, &one) in all.iter().enumerate() {
             for &other in &all[..position] {
