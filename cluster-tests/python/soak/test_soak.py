@@ -214,7 +214,8 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
 
     seconds = options.minutes * 60
     fill_s = metric(survivor, "quorate_memory_max_bytes") / (VALUE_BYTES * VALUES_PER_SECOND * LASTING_SHARE)
-    assert fill_s <= EARLY[0] * seconds, f"this memory limit needs --minutes {math.ceil(fill_s / EARLY[0] / 60)} or more"
+    minutes_min = math.ceil(fill_s / EARLY[0] / 60)
+    assert fill_s <= EARLY[0] * seconds, f"this memory limit needs --minutes {minutes_min} or more"
 
     # The client prefers its first endpoint, so kills hit its own node too.
     command = [testbed.directory / "python/bin/python", Path(__file__).with_name("load.py"), seconds, VALUES_PER_SECOND]
