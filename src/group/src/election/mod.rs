@@ -170,6 +170,8 @@ impl Election {
         }
     }
 
+    /// Returns whether this replica could lead. A node that is still loading other groups does not serve its
+    /// peers yet, so no request could be forwarded to it.
     fn may_campaign(&self) -> bool {
         let votes = metrics_of(&self.raft).membership_config.voter_ids().any(|voter| voter == self.node);
         votes && self.transport.is_serving() && self.is_log_complete()
