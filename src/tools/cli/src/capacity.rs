@@ -14,6 +14,7 @@ use quorate_cli_io::output::{Format, Output};
 use quorate_cli_io::text_format::format_bytes;
 use quorate_config::resource_plan::{DiskPlan, MemoryPlan};
 use quorate_config::units;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
@@ -78,8 +79,11 @@ struct ClusterPlan {
     memory_bytes: u64,
     /// The recommended `--memory-max`: `memory_bytes` plus headroom.
     memory_max_bytes: u64,
-    /// The memory limit that the container or machine needs for that `--memory-max`.
+    /// The memory limit that the container or machine needs for that `--memory-max`, and for a value of the
+    /// mean size.
     container_bytes: u64,
+    /// The largest value that a node with these two limits accepts.
+    value_bytes_max: u64,
     disk_bytes: u64,
     network_bytes_per_second: u64,
     cores: f64,
@@ -104,11 +108,21 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
     let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;
     let memory_max_bytes = memory_bytes + memory_bytes / HEADROOM_DIVISOR;
+
+    // A node with little memory for its buffers lowers `value-max`, so large values need a larger container.
+    // A value above the ceiling can only be a collection, which is written in parts.
+    let value_bytes_max = |container| MemoryPlan::new(Some(container), memory_max_bytes).value_bytes_max;
+    let mut container_bytes = MemoryPlan::memory_needed(memory_max_bytes);
+    while value_bytes_max(container_bytes) < args.value_bytes.min(VALUE_BYTES_CEILING as u64) {
+        container_bytes += 1 << 20;
+    }
+
     ClusterPlan {
         keys,
         memory_bytes,
         memory_max_bytes,
-        container_bytes: MemoryPlan::memory_needed(memory_max_bytes),
+        container_bytes,
+        value_bytes_max: value_bytes_max(container_bytes),
         disk_bytes: DiskPlan::volume_needed(memory_max_bytes),
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
@@ -135,6 +149,13 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
         format_bytes(plan.container_bytes),
         format_bytes(plan.disk_bytes),
     );
+
+    if plan.value_bytes_max < VALUE_BYTES_CEILING as u64 {
+        text += &format!(
+            "values   at most {} with that limit; larger ones need a higher limit\n",
+            format_bytes(plan.value_bytes_max)
+        );
+    }
 
     if args.writes + args.reads > 0 {
         text += &format!(
@@ -173,6 +194,19 @@ mod tests {
                 planned.abs_diff(measured) <= measured / 4,
                 "{value_bytes}: {planned} and {measured} MiB"
             );
+        }
+    }
+
+    #[test]
+    fn node_with_the_planned_limits_accepts_the_planned_values() {
+        for (keys, value_bytes) in
+            [(1_000, 200), (1_000, 200 << 10), (30, 8 << 20), (20, 32 << 20), (1, 64 << 20)]
+        {
+            let planned = plan(&args(keys, value_bytes));
+            let node = MemoryPlan::new(Some(planned.container_bytes), planned.memory_max_bytes);
+
+            assert!(node.value_bytes_max >= value_bytes, "{keys} values of {value_bytes} bytes: {planned:?}");
+            assert_eq!(planned.value_bytes_max, node.value_bytes_max);
         }
     }
 
