@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt as _, TryStreamExt};
 use openraft::storage::{
     EntryResponder, RaftLogReaderExt, RaftLogStorageExt as _, RaftSnapshotBuilder, RaftStateMachine,
 };
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
@@ -325,8 +326,12 @@ async fn append_is_acknowledged_before_its_sync_only_if_all_its_entries_allow_th
         (vec![blank(5), deferrable(6)], 1),
     ] {
         let syncs_before = shared.stats().syncs;
-        log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
+        let (sender, mut acknowledged) = TypeConfig::oneshot();
+        log.append(entries.clone(), IOFlushed::signal(sender)).await.unwrap();
+        assert!((&mut acknowledged).now_or_never().is_none(), "{entries:?} are acknowledged unwritten");
+
         steps.step();
+        acknowledged.now_or_never().unwrap().unwrap().unwrap();
         assert_eq!(shared.stats().syncs - syncs_before, syncs, "{entries:?}");
     }
 }

@@ -131,7 +131,7 @@ async fn only_the_identity_encoding_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn value_is_not_refreshed_in_the_first_half_of_its_life() {
+async fn new_value_is_not_refreshed_although_the_refresh_window_is_its_whole_life() {
     let mut loading = Loading::start(json!({"loader": {"refresh_ms": 600_000}})).await;
     let key = "200|cache-control:max-age=600";
 

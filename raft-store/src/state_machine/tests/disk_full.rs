@@ -60,16 +60,25 @@ async fn forced_snapshot_on_full_disk_and_io_failure_are_errors() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn install_waits_for_disk_space() {
+    const FAILURES: u32 = 4;
     let (_source_dir, source) = store();
     let mut original = machine(&source);
     apply(&mut original, (1..10).map(set)).await.unwrap();
     let sent = build(&mut original).await;
     let (_dir, store) = store();
     let mut follower = machine(&store);
-    store.fail_next_flush(io::ErrorKind::StorageFull);
+
+    store.fail_flushes(FAILURES, io::ErrorKind::StorageFull);
+    let started = tokio::time::Instant::now();
     follower.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
+
+    assert_eq!(
+        started.elapsed().as_secs(),
+        u64::from(FAILURES),
+        "each attempt follows a second after the last"
+    );
     assert_eq!(state(&follower), state(&original));
     assert_eq!(current(&mut follower).await.meta, sent.meta);
     assert_eq!(store.full(), None);

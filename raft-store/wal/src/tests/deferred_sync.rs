@@ -92,8 +92,15 @@ impl Machine {
 #[test]
 fn only_the_marker_is_synced_before_the_deadline() {
     let mut machine = Machine::with(10);
+
+    // The deadline counts from the first unsynced append, so a later one does not postpone it.
+    NOW_NS.set(NOW_NS.get() + SYNC_WITHIN.as_nanos() as u64 - 1);
+    machine.append(true);
+    machine.steps.step();
     assert_eq!(machine.log.stats().syncs, 1);
-    machine.wait_for_sync();
+
+    NOW_NS.set(NOW_NS.get() + 1);
+    machine.steps.step();
     assert_eq!(machine.log.stats().syncs, 2);
 }
 
