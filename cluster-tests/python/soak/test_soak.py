@@ -37,6 +37,8 @@ KILL_INTERVAL_S_MAX, KILLS_MIN = 300, 5
 # After a short downtime, a node catches up from the leader's log. After a long one, it may need a snapshot.
 SHORT_DOWNTIME_S, LONG_DOWNTIME_SHARE = 2, 1 / 2
 RECOVERY_S_MAX = 240
+# The logs need about four minutes of this load to reach the size at which they are purged. Until then, the disk's level rises.
+MINUTES_MIN = 10
 # The levels of these two parts of the run are compared. The cache is full in both.
 EARLY, LATE = (0.4, 0.7), (0.7, 1.0)
 # A late level may be this factor of the early one, plus this amount. The disk's level depends on when the log is purged.
@@ -214,8 +216,8 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
 
     seconds = options.minutes * 60
     fill_s = metric(survivor, "quorate_memory_max_bytes") / (VALUE_BYTES * VALUES_PER_SECOND * LASTING_SHARE)
-    minutes_min = math.ceil(fill_s / EARLY[0] / 60)
-    assert fill_s <= EARLY[0] * seconds, f"this memory limit needs --minutes {minutes_min} or more"
+    minutes_min = max(MINUTES_MIN, math.ceil(fill_s / EARLY[0] / 60))
+    assert options.minutes >= minutes_min, f"with this memory limit, levels need --minutes {minutes_min} or more"
 
     # The client prefers its first endpoint, so kills hit its own node too.
     command = [testbed.directory / "python/bin/python", Path(__file__).with_name("load.py"), seconds, VALUES_PER_SECOND]
