@@ -1,5 +1,6 @@
 //! Tests that a full disk postpones snapshots without stopping the group.
 
+use openraft::type_config::TypeConfigExt as _;
 use quorate_primitives::limits::SNAPSHOT_ABANDONED_MAX;
 
 use super::*;
@@ -71,14 +72,11 @@ async fn install_waits_for_disk_space() {
     let mut follower = machine(&store);
 
     store.fail_flushes(FAILURES, io::ErrorKind::StorageFull);
-    let started = tokio::time::Instant::now();
+    let started = TypeConfig::now();
     follower.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
 
-    assert_eq!(
-        started.elapsed().as_secs(),
-        u64::from(FAILURES),
-        "each attempt follows a second after the last"
-    );
+    let waited = TypeConfig::now() - started;
+    assert_eq!(waited.as_secs(), u64::from(FAILURES), "each attempt follows a second after the last");
     assert_eq!(state(&follower), state(&original));
     assert_eq!(current(&mut follower).await.meta, sent.meta);
     assert_eq!(store.full(), None);
