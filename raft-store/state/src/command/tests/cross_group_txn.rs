@@ -309,9 +309,17 @@ fn locks(map: &TtlMap) -> usize {
 #[test]
 fn lock_flag_survives_cross_group_transaction() {
     let extend = Command::Touch(Touch { key: k(), ttl_ms: 60_000, condition: Condition::None });
+    let persist = Command::Persist(Persist { key: k(), condition: Condition::None });
+    let steps = [
+        (vec![acquire_lock()], 1),
+        (vec![extend], 1),
+        (vec![set("no lock")], 0),
+        (vec![delete(Condition::None), acquire_lock()], 1),
+        (vec![persist], 0),
+    ];
     let mut fixture = Fixture::new();
-    for (command, expected) in [(acquire_lock(), 1), (extend, 1), (set("no lock"), 0)] {
-        fixture.run(prepare(vec![command]));
+    for (commands, expected) in steps {
+        fixture.run(prepare(commands));
         // The flag must also survive a snapshot that is taken while the transaction is prepared.
         let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(fixture.0.freeze()).collect();
         fixture.0 = crate::snapshot::read_all(1, &chunks).unwrap();
@@ -331,6 +339,25 @@ fn watch_sees_a_key_that_a_prepared_transaction_creates_and_deletes() {
         let reply = fixture.run(Command::Txn(Txn::new(watched, Vec::new())));
         assert_eq!(reply == Reply::Rejected(mismatch(None)), commits);
         assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+    }
+}
+
+/// A prepare runs its commands on a scratch map, which must know of the deletion too.
+#[test]
+fn condition_of_a_prepared_command_sees_a_key_that_was_created_and_deleted() {
+    for is_read_before in [true, false] {
+        let mut fixture = Fixture::new();
+        let before = fixture.0.revision();
+        fixture.run(set("brief"));
+        fixture.run(delete(Condition::None));
+        let read = if is_read_before { before } else { fixture.0.revision() };
+
+        let create = set_full("new", Content::Octets, Expiry::Never, Condition::AbsentSince(read));
+        let Reply::Many(replies) = fixture.run(prepare(vec![create])) else { panic!() };
+        fixture.run(finish(true));
+
+        assert_eq!(replies == [Reply::Rejected(mismatch(None))], is_read_before, "{replies:?}");
+        assert_eq!(fixture.0.get(&k()) == Lookup::Miss, is_read_before);
     }
 }
 

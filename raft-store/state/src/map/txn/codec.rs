@@ -207,3 +207,63 @@ fn intent_entry(
         modified_ms: GroupTime::from_ms(modified_ms),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Content, TxnId};
+    use crate::map::SlotSet;
+
+    const NOW: GroupTime = GroupTime::from_ms(100);
+    const VERSION: u64 = 9;
+
+    /// Returns an entry that is valid, but at every limit.
+    fn newest_entry() -> Entry {
+        Entry {
+            value: Bytes::from("v"),
+            len: 1,
+            content: Content::Octets,
+            version: VERSION,
+            expiry_time: Some(EXPIRY_TIME_MS_MAX),
+            created_ms: NOW,
+            modified_ms: NOW,
+        }
+    }
+
+    /// Encodes and decodes a transaction that writes `entry` as a client's lock.
+    fn round_trip(entry: Entry) -> Result<(), DecodeError> {
+        let key = Key::new(0, b"k").unwrap();
+        let locked = LockedKey { key, is_present: false, change: Some(Intent::Put(entry)), is_lock: true };
+        let mut group = GroupTxns::default();
+        group.lock(TxnId(1), PreparedTxn { keys: vec![locked], ..PreparedTxn::default() });
+        let written = Transactions { shared: Some(Arc::new(group)), ..Transactions::default() };
+
+        let (mut out, mut detached) = (Vec::new(), DetachedValues::default());
+        put_txns(&mut out, &written, &mut detached);
+        let head = MapHeader { time_ms: NOW, version: VERSION, ..MapHeader::owning(SlotSet::all()) };
+        txns(&mut Decoder::new(out.into()), &head, &mut detached).map(drop)
+    }
+
+    #[test]
+    fn write_intent_that_no_command_could_produce_is_refused() {
+        assert_eq!(round_trip(newest_entry()), Ok(()));
+
+        let after = |time: GroupTime| GroupTime::from_ms(time.as_ms() + 1);
+        for entry in [
+            Entry { version: VERSION + 1, ..newest_entry() },
+            Entry { created_ms: after(NOW), ..newest_entry() },
+            Entry { modified_ms: after(NOW), ..newest_entry() },
+            Entry { expiry_time: Some(after(EXPIRY_TIME_MS_MAX)), ..newest_entry() },
+            Entry { content: Content::Media(Bytes::new()), ..newest_entry() },
+        ] {
+            let expected = Err(DecodeError::Invalid("entry of a prepared transaction"));
+            assert_eq!(round_trip(entry.clone()), expected, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn lock_that_would_never_expire_is_refused() {
+        let endless = Entry { expiry_time: None, ..newest_entry() };
+        assert_eq!(round_trip(endless), Err(DecodeError::Invalid("flags of a prepared key")));
+    }
+}
