@@ -42,6 +42,9 @@ const WRITE_US: [u64; 2] = [30, 30];
 const READ_US: u64 = 54;
 /// The network overhead of a command beyond its key and value, in bytes.
 const MESSAGE_EXTRA_BYTES: u64 = 150;
+/// The largest data set, and the most traffic per second, that can be planned. It keeps every estimate
+/// within 64 bits.
+const PLANNED_BYTES_MAX: u64 = 1 << 50;
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PlanArgs {
@@ -96,6 +99,25 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
     NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
 }
 
+/// Refuses a data set or a load above [`PLANNED_BYTES_MAX`].
+fn check_size(args: &PlanArgs) -> Result<(), Failure> {
+    let bytes_each = args.key_bytes.saturating_add(args.value_bytes).saturating_add(MESSAGE_EXTRA_BYTES);
+    for (flag, count) in [("--keys", args.keys), ("--writes", args.writes), ("--reads", args.reads)] {
+        if count.max(1).saturating_mul(bytes_each) > PLANNED_BYTES_MAX {
+            let detail = format!(
+                "{flag} {count}, with keys of {} and values of {} bytes, exceeds the limit of {}",
+                args.key_bytes,
+                args.value_bytes,
+                format_bytes(PLANNED_BYTES_MAX)
+            );
+            return Err(
+                Failure::usage("Too large to plan", detail).hint("give a lower count or smaller sizes")
+            );
+        }
+    }
+    Ok(())
+}
+
 fn plan(args: &PlanArgs) -> ClusterPlan {
     let nodes = args.nodes;
     let replicas = args.replication_factor.min(args.nodes);
@@ -131,6 +153,7 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
 }
 
 pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
+    check_size(args)?;
     let plan = plan(args);
     if output.format == Format::Json {
         return Ok(output.json(&serde_json::to_vec(&plan).map_err(std::io::Error::other)?)?);
@@ -207,6 +230,31 @@ mod tests {
 
             assert!(node.value_bytes_max >= value_bytes, "{keys} values of {value_bytes} bytes: {planned:?}");
             assert_eq!(planned.value_bytes_max, node.value_bytes_max);
+        }
+    }
+
+    #[test]
+    fn sizes_are_refused_before_an_estimate_overflows() {
+        for value_bytes in [0, 1 << 20, 1 << 49] {
+            let count = PLANNED_BYTES_MAX / (11 + value_bytes + MESSAGE_EXTRA_BYTES);
+            let largest = PlanArgs {
+                replication_factor: 64,
+                nodes: 64,
+                writes: count,
+                reads: count,
+                ..args(count, value_bytes)
+            };
+            check_size(&largest).unwrap();
+            assert!(plan(&largest).container_bytes > count * value_bytes);
+
+            for too_large in [
+                PlanArgs { keys: count + 1, ..largest },
+                PlanArgs { writes: count + 1, ..largest },
+                PlanArgs { reads: count + 1, ..largest },
+                PlanArgs { keys: 0, writes: 0, reads: 0, value_bytes: u64::MAX, ..largest },
+            ] {
+                assert!(check_size(&too_large).is_err(), "{too_large:?}");
+            }
         }
     }
 
