@@ -47,6 +47,13 @@ pub struct ClusterView {
     /// The status of scheduled backups. Absent if there is no schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupStatus>,
+    /// The cluster version, which selects the formats and the behaviour that all nodes use. It only rises.
+    /// Absent if the responding node's build has no cluster version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version: Option<u16>,
+    /// The members that keep the cluster version from rising. Empty unless a rise is possible but held back.
+    #[serde(default)]
+    pub version_held_by: Vec<VersionHold>,
 }
 
 impl ClusterView {
@@ -69,6 +76,22 @@ impl ClusterView {
         let led =
             self.groups.iter().filter(|group| group.leader.is_some() && group.voters.contains(&node.id));
         led.map(|group| group.id).filter(|group| node.leaderless.contains(group)).collect()
+    }
+}
+
+/// A member that keeps the cluster version from rising.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct VersionHold {
+    /// The member.
+    pub node: NodeId,
+    /// A clause about the member, such as `it runs an older build` or `it is not connected`.
+    pub reason: String,
+}
+
+impl fmt::Display for VersionHold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} holds back the cluster version: {}", self.node, self.reason)
     }
 }
 

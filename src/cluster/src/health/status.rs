@@ -361,6 +361,8 @@ impl Status {
             health: HealthView::default(),
             consistency: metadata.consistency.clone(),
             backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
+            cluster_version: None,
+            version_held_by: Vec::new(),
         };
 
         cluster.health = HealthView::of(&cluster);

@@ -528,6 +528,8 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
     }
     let describe = |(version, nodes): (&u16, &Vec<NodeId>)| format!("{version} on {}", named("node", nodes));
     let by_protocol = protocols.iter().map(describe).collect::<Vec<_>>().join(" and ");
+    let at =
+        cluster.cluster_version.map(|version| format!(", at cluster version {version}")).unwrap_or_default();
 
     if nodes.iter().any(|node| node.state == NodeState::Down && node.protocol_version.is_some()) {
         let hint = "only neighbouring protocol versions can communicate; run the previous binary on the upgraded \
@@ -542,9 +544,15 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
         );
         let versions =
             if releases.len() > 1 { releases.join(" and ") } else { format!("protocol {by_protocol}") };
-        check.problem(format!("the nodes run different versions: {versions}"), hint);
+        check.problem(format!("the nodes run different versions: {versions}{at}"), hint);
     }
-    check.or_passed(format!("all nodes run {}", releases.join(", ")))
+
+    let mut findings = check.or_passed(format!("all nodes run {}{at}", releases.join(", ")));
+
+    // A hold is not a problem, because an operator may want to keep a rollback possible.
+    let holds = cluster.version_held_by.iter();
+    findings.extend(holds.map(|hold| Finding::passed("versions", hold.to_string())));
+    findings
 }
 
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {

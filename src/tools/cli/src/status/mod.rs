@@ -95,7 +95,18 @@ fn render(cluster: &ClusterView) -> String {
         .backups
         .as_ref()
         .map(|status| format!("BACKUPS  {}: {}\n", status.state.name(), status.detail));
-    head + &backups.unwrap_or_default() + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
+    let tables = nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups);
+    head + &backups.unwrap_or_default() + &tables + &version(cluster)
+}
+
+/// Renders the cluster version and the members that hold it back, or nothing if the node reports no version.
+fn version(cluster: &ClusterView) -> String {
+    let Some(version) = cluster.cluster_version else { return String::new() };
+    let mut lines = format!("\nVERSION  cluster version {version}\n");
+    for hold in &cluster.version_held_by {
+        lines += &format!("UPGRADE  {hold}\n");
+    }
+    lines
 }
 
 fn verdict(health: &HealthView) -> String {
@@ -168,7 +179,7 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_api::types::NodeSpec;
+    use quorate_api::types::{NodeSpec, VersionHold};
 
     use quorate_cli_io::error::Exit;
 
@@ -236,6 +247,17 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
 1      -       2     1,2,3   -         16384
 ";
         assert_eq!(render(&cluster()), expected);
+    }
+
+    #[test]
+    fn shows_the_cluster_version_and_the_members_that_hold_it_back() {
+        let version_held_by = vec![VersionHold { node: 2, reason: "it is not connected".into() }];
+        let held = ClusterView { cluster_version: Some(3), version_held_by, ..cluster() };
+        let expected = "
+VERSION  cluster version 3
+UPGRADE  node 2 holds back the cluster version: it is not connected
+";
+        assert!(render(&held).ends_with(expected), "{}", render(&held));
     }
 
     #[test]

@@ -87,6 +87,13 @@ fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     if before.epoch != now.epoch {
         lines.push(format!("slot table: epoch {} -> {}", before.epoch, now.epoch));
     }
+    if let (Some(before), Some(now)) = (before.cluster_version, now.cluster_version)
+        && before != now
+    {
+        lines.push(format!("cluster version: {before} -> {now}"));
+    }
+    let new_holds = now.version_held_by.iter().filter(|hold| !before.version_held_by.contains(hold));
+    lines.extend(new_holds.map(ToString::to_string));
     diff_items(&mut lines, "node", &before.nodes, &now.nodes, |node| node.id, node);
     diff_items(&mut lines, "group", &before.groups, &now.groups, |group| u64::from(group.id), group);
     let backups =

@@ -2,7 +2,7 @@
 
 use quorate_api::health::HealthView;
 use quorate_api::types::{
-    BackupState, BackupStatus, FullQuotaView, LinkView, Mismatch, NodeSpec, ReplicaView,
+    BackupState, BackupStatus, FullQuotaView, LinkView, Mismatch, NodeSpec, ReplicaView, VersionHold,
 };
 use quorate_primitives::time::{GroupTime, UnixTime};
 
@@ -100,6 +100,26 @@ fn healthy_cluster_passes_every_check() {
     let findings = findings_after(|_, _| {});
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
     assert_eq!(findings.len(), 13);
+}
+
+#[test]
+fn held_cluster_version_is_a_note_and_not_a_problem() {
+    let findings = findings_after(|cluster, _| {
+        cluster.cluster_version = Some(3);
+        cluster
+            .version_held_by
+            .push(VersionHold { node: 2, reason: "its --cluster-version-max is 3".into() });
+    });
+    assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
+
+    let notes = findings.iter().filter(|finding| finding.check == "versions").map(|finding| &finding.detail);
+    assert_eq!(
+        notes.collect::<Vec<_>>(),
+        [
+            "all nodes run 0.1.0, at cluster version 3",
+            "node 2 holds back the cluster version: its --cluster-version-max is 3"
+        ]
+    );
 }
 
 #[test]
