@@ -87,6 +87,18 @@ require_packages() {
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }
 
+# Fails unless the PATH has npm and a Node.js that the client package accepts. Debian's is too old, so nothing is installed.
+require_node() {
+    local major_min found
+    major_min=$(grep -oP '"node": ">=\K\d+' src/clients/node/package.json) || return
+    found=$(node --version 2>/dev/null) || found=none
+    if [[ ! $found =~ ^v([0-9]+) ]] || ((BASH_REMATCH[1] < major_min)); then
+        echo "Node.js $major_min or newer must be first on the PATH (found: $found). Debian's is older: see https://nodejs.org." >&2
+        return 1
+    fi
+    command -v npm >/dev/null || { echo "npm is not on the PATH. Install the one that comes with Node.js." >&2; return 1; }
+}
+
 # python_suite ARGUMENT…: runs Python suites, and shows the counts and measurements that they print.
 python_suite() {
     cluster-tests/pytest --quiet --capture no "$@"

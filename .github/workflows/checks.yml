@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.minutes }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests create network namespaces, and keep their data in /dev/shm.
       options: --privileged --shm-size 4g
     steps:
@@ -27,6 +27,9 @@ jobs:
           # The suite `upgrade` builds an earlier commit, which it cannot fetch without credentials. 0 is all history.
           fetch-depth: ${{ contains(inputs.command, '.ci/full') && '0' || '1' }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: Swatinem/rust-cache@v2
         with:
           shared-key: ${{ inputs.cache }}

@@ -24,18 +24,21 @@ jobs:
     timeout-minutes: 90
     container:
       # The Debian release of the image, and so the oldest glibc that the artifacts support.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The checks create namespaces.
       options: --privileged
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Install tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq npm procps python3-venv redis-tools systemd
+          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq procps python3-venv redis-tools systemd
       - name: Check that the tag names this version
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
