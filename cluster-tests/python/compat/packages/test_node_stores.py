@@ -20,6 +20,7 @@ from support import HOST, ROOT
 from support.prerequisites import npm_install
 from support.processes import WAIT_SECONDS_MAX, free_port, is_listening, run, wait_until
 
+# The suite requires Keyv 5 and Vitest 4.
 KEYV_SUITE = ["@keyv/test-suite@2.1.2", "vitest@4.1.12", "keyv@5.6.0"]
 KEYV_SUITE_TESTS = 42
 

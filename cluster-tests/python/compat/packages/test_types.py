@@ -9,5 +9,5 @@ def test_python(python, python_tests):
 
 
 def test_node(node_tests):
-    flags = ["--strict", "--noEmit", "--module", "nodenext", "--target", "es2022"]
+    flags = ["--strict", "--noEmit", "--module", "nodenext", "--target", "es2026"]
     run("node_modules/.bin/tsc", *flags, "test/usage.ts", "test/usage.cts", "test/stores.ts", cwd=node_tests)

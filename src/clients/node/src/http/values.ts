@@ -8,11 +8,10 @@ import type { Entry, Key, Value } from "./types.js";
 
 /** 1 to 1,024 printable ASCII characters other than `/`, except the names `.` and `..`. */
 const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
-const LONE_SURROGATE = /\p{Surrogate}/u;
 
 export function keyBytes(key: Key, name = "key"): Buffer {
   // `Buffer` replaces every lone surrogate with U+FFFD, so different keys would become the same key.
-  if (typeof key === "string" && LONE_SURROGATE.test(key)) throw invalid(name, key, "text without a lone surrogate");
+  if (typeof key === "string" && !key.isWellFormed()) throw invalid(name, key, "text without a lone surrogate");
   if (typeof key === "string" || key instanceof Uint8Array) return Buffer.from(key);
   throw invalid(name, key, "a string or a Uint8Array");
 }
