@@ -96,6 +96,23 @@ test("integers keep their digits in JSON, and nothing else becomes a bigint", ()
   assert.throws(() => parseJson("{9007199254740993:1}"), SyntaxError);
 });
 
+test("only a number beyond 2^53 makes JSON parse twice", (t) => {
+  const parse = t.mock.method(JSON, "parse");
+  const safe = "[1000000000000000,9007199254740991,-9007199254740991,0.30000000000000004,\"18446744073709551616\"]";
+  parseJson(safe);
+  assert.deepEqual(parse.mock.calls.map((call) => call.arguments), [[safe]]);
+});
+
+test("a large integer is found at any depth, and beside any text", () => {
+  for (const integer of [2n ** 53n, -(2n ** 53n), 10n ** 400n]) {
+    for (const value of [integer, [null, { a: [integer] }], { "é€": "😀", integer, after: "€" }]) {
+      assert.deepEqual(parseJson(stringifyJson(value)), value);
+    }
+  }
+  assert.deepEqual(parseJson("[9007199254740993.0,9007199254740993e0,1e400]"), [2 ** 53, 2 ** 53, Infinity]);
+  assert.equal(parseJson("[".repeat(100_000) + "]".repeat(100_000)).length, 1);
+});
+
 test("a number beyond 2^53 returns as a number", () => {
   const value = [2.5e16, -(2 ** 53), 2 ** 64, 1e21, 25_000_000_000_000_000n];
   assert.deepEqual(parseJson(stringifyJson(value)), value);
