@@ -8,7 +8,26 @@ import { abortSignal, callable, integer, LOCK_OPTIONS, record, text } from "./op
 import type { Awaitable, LockOptions } from "./options.js";
 import { abortable, backoff, throwIfAborted, until, type Wait } from "./waiting.js";
 
-/** Runs `body` with the lock, and renews the lock meanwhile. `view` makes the object that the application gets. */
+/** Acquires the lock, and renews it until it is disposed of. `view` makes the object that the application gets. */
+export async function acquireLock<L extends object>(
+  backend: Backend,
+  name: string,
+  options: LockOptions,
+  view: (holder: Holder) => L,
+): Promise<L & AsyncDisposable> {
+  const holder = await Holder.acquire(backend, name, options);
+
+  // A second release would find the lock gone, and report it as lost.
+  let isDisposed = false;
+  const dispose = async (): Promise<void> => {
+    if (isDisposed) return;
+    isDisposed = true;
+    await holder.release();
+  };
+  return { ...view(holder), [Symbol.asyncDispose]: dispose };
+}
+
+/** Runs `body` with the lock, and renews the lock meanwhile. Unlike with `await using`, its error hides a loss. */
 export async function withLock<L, T>(
   backend: Backend,
   name: string,
@@ -17,10 +36,15 @@ export async function withLock<L, T>(
   view: (holder: Holder) => L,
 ): Promise<T> {
   callable("body (the third argument)", body);
-  const { ttlMs = 30_000, waitMs = 10_000, signal } = record(options, LOCK_OPTIONS);
+  const holder = await Holder.acquire(backend, name, options);
 
-  const holder = new Holder(backend, text("lock name", name), integer("ttlMs", ttlMs, 1));
-  return holder.run(integer("waitMs", waitMs, 0), abortSignal(signal), () => body(view(holder)));
+  const result = await Promise.try(() => body(view(holder))).catch(async (error) => {
+    await holder.release().catch(ignore);
+    throw error;
+  });
+
+  await holder.release();
+  return result;
 }
 
 /** One acquisition of a lock, with a random owner name. */
@@ -40,31 +64,34 @@ export class Holder {
   #renewalTimer: NodeJS.Timeout | undefined;
   #expiryTimer: NodeJS.Timeout | undefined;
 
-  constructor(private readonly backend: Backend, readonly name: string, private readonly ttlMs: number) {
+  private constructor(private readonly backend: Backend, readonly name: string, private readonly ttlMs: number) {
     this.#claim = { name, owner: randomUUID(), ttlMs, ended: this.#ended.signal };
   }
 
-  async run<T>(waitMs: number, signal: AbortSignal | undefined, body: () => Awaitable<T>): Promise<T> {
-    throwIfAborted(signal);
-    const acquiring = this.#acquire(waitMs);
+  /** Waits for the lock. The caller must `release` the result, which is renewed until then. */
+  static async acquire(backend: Backend, name: string, options: LockOptions): Promise<Holder> {
+    const { ttlMs = 30_000, waitMs = 10_000, signal } = record(options, LOCK_OPTIONS);
+    const holder = new Holder(backend, text("lock name", name), integer("ttlMs", ttlMs, 1));
+    integer("waitMs", waitMs, 0);
+    throwIfAborted(abortSignal(signal));
+
+    const acquiring = holder.#acquire(waitMs);
     await abortable(acquiring, signal).catch((error) => {
       // An attempt that is in flight, or whose outcome is unknown, may have acquired the lock. The release also
       // gives up the owner's place in the lock's queue.
-      this.#ended.abort();
-      acquiring.finally(() => this.#end()).catch(ignore);
+      holder.#ended.abort();
+      acquiring.finally(() => holder.#end()).catch(ignore);
       throw error;
     });
+    return holder;
+  }
 
-    const result = await Promise.resolve().then(body).catch(async (error) => {
-      await this.#end().catch(ignore);
-      throw error;
-    });
-
+  /** Releases the lock, and then throws `LockLost` if it was lost at any time. */
+  async release(): Promise<void> {
     // A body that blocks the event loop also delays the expiry timer.
     if (performance.now() >= this.#validUntil) this.#lose("it was not renewed in time");
     if ((await this.#end().catch(ignoreUnavailable)) === false) this.#lose("it was gone before its release");
     this.lost.signal.throwIfAborted();
-    return result;
   }
 
   /** Records that the cluster has refused a fenced write, and returns the error to throw. */

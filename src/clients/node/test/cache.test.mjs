@@ -4,7 +4,7 @@ import { createRequire } from "node:module";
 import test from "node:test";
 import { deserialize, serialize } from "node:v8";
 import { Cache, CacheUnavailable } from "quorate";
-import { clients, deferred, observeDuplicates, startLoad, unique } from "./support.mjs";
+import { clients, observeDuplicates, startLoad, unique } from "./support.mjs";
 
 const never = () => assert.fail("the function must not be called");
 
@@ -60,6 +60,18 @@ for (const [name, connect] of Object.entries(clients)) {
     assert.deepEqual([await plain.get(`${prefix}a`), await plain.get(`${prefix}b`)], ["1", "2"]);
     await cache.delete(["a", "b"]);
     assert.equal(await plain.exists([`${prefix}a`, `${prefix}b`]), 0);
+  });
+
+  test(`${name}: await using holds a lock until its block ends`, async (t) => {
+    const [client, job, key] = [await connect(t), unique(), unique()];
+    const cache = new Cache(client);
+    {
+      await using lock = await cache.lock(job);
+      await lock.set(key, lock.fence);
+      assert.equal(await client.get(key), `${lock.fence}`);
+      await assert.rejects(cache.lock(job, { waitMs: 0 }), { name: "LockTimeout" });
+    }
+    assert.equal(await client.exists(`lock:${job}`), 0);
   });
 
   for (const protocol of [2, 3]) {
@@ -139,7 +151,7 @@ test("a signal ends one caller's wait for a load, and not that of the others", a
 });
 
 test("a lease that is granted after the timeout is released", async (t) => {
-  const [client, key, resume] = [await clients["node-redis"](t), unique(), deferred()];
+  const [client, key, resume] = [await clients["node-redis"](t), unique(), Promise.withResolvers()];
   const delayed = {
     connect: never,
     sendCommand: (...args) => client.sendCommand(...args).then((reply) => resume.promise.then(() => reply)),

@@ -377,6 +377,56 @@ test("an open watch tries again if its token function fails", async (t) => {
   assert.deepEqual(node.requests.map(({ headers }) => headers.authorization), ["Bearer old", "Bearer new"]);
 });
 
+const GRANTED = { status: 200, body: { fence: 7 } };
+const released = (wasHeld) => ({ status: 200, body: { released: wasHeld } });
+const methods = (node) => node.requests.map(({ method }) => method);
+
+test("await using releases a lock, and then closes its client", async (t) => {
+  const node = await serve(t, GRANTED, COUNTED, released(true));
+  const client = connect(t, [node]);
+  {
+    await using scoped = client;
+    await using lock = await scoped.lock("l");
+    assert.deepEqual([lock.fence, await lock.increment("n")], [7n, 1n]);
+  }
+
+  assert.equal(node.requests[1].headers["x-quorate-fence"], "l=7");
+  assert.deepEqual(methods(node).slice(1), ["PATCH", "DELETE"]);
+  await assert.rejects(client.get("k"), { name: "AbortError" });
+});
+
+test("a block that throws releases its lock, and keeps its error", async (t) => {
+  const node = await serve(t, GRANTED, released(true));
+  const failure = new Error("the work has failed");
+  const work = async () => {
+    await using lock = await connect(t, [node]).lock("l");
+    throw failure;
+  };
+
+  await assert.rejects(work, (error) => error === failure);
+  assert.equal(methods(node).at(-1), "DELETE");
+});
+
+test("the end of a block reports a lost lock, beside any error of the block", async (t) => {
+  const work = async (body) => {
+    await using lock = await connect(t, [await serve(t, GRANTED, released(false))]).lock("l");
+    body();
+  };
+  await assert.rejects(work(silent), { name: "LockLost", message: /gone before its release/ });
+
+  const { name, error, suppressed } = await work(assert.fail).catch((both) => both);
+  assert.deepEqual([name, error.name, suppressed.name], ["SuppressedError", "LockLost", "AssertionError"]);
+});
+
+test("a lock that is disposed of twice is released once", async (t) => {
+  const node = await serve(t, GRANTED, released(true), released(false));
+  {
+    await using lock = await connect(t, [node]).lock("l");
+    await lock[Symbol.asyncDispose]();
+  }
+  assert.equal(node.requests.length, 2);
+});
+
 test("a read sends its consistency and its own timeout", async (t) => {
   const node = await serve(t, refusal(404, "miss"), results(problem(404, "miss")));
   const client = connect(t, [node]);

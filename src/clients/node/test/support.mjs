@@ -21,14 +21,9 @@ export const clients = {
   },
 };
 
-export function deferred() {
-  let resolve;
-  return { promise: new Promise((settle) => (resolve = settle)), resolve };
-}
-
 /** Counts the client's duplicates. When `count` commands with WAIT were sent on them, `blocked` has the last one. */
 export function observeDuplicates(client, count = 1) {
-  const blocked = deferred();
+  const blocked = Promise.withResolvers();
   const observed = { duplicates: [], blocked: blocked.promise };
   const duplicate = client.duplicate.bind(client);
   client.duplicate = () => {
@@ -47,7 +42,7 @@ export function observeDuplicates(client, count = 1) {
 
 /** Takes the key's lease, and returns a function that completes the load. */
 export async function startLoad(cache, key) {
-  const [started, value] = [deferred(), deferred()];
+  const [started, value] = [Promise.withResolvers(), Promise.withResolvers()];
   const loaded = cache.getOrLoad(key, () => {
     started.resolve();
     return value.promise;

@@ -74,3 +74,12 @@ export async function useHttp(signal: AbortSignal): Promise<unknown> {
   const fence: bigint = await client.withLock("job", {}, (lock) => lock.fence);
   return [existed, user, fence];
 }
+
+export async function useScopes(): Promise<[bigint, number]> {
+  await using client = new Client();
+  await using httpLock = await client.lock("job");
+  await using redisLock = await cache.lock("{job}", { waitMs: 0 });
+  // @ts-expect-error: `withLock` releases its lock itself.
+  await client.withLock("other", {}, (lock) => lock[Symbol.asyncDispose]());
+  return [httpLock.fence, redisLock.fence];
+}

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { ProblemError, QuorateError, TimeoutError } from "../errors.js";
 import { LoadingCache } from "../loading.js";
-import { type Holder, withLock } from "../lock.js";
+import { acquireLock, type Holder, withLock } from "../lock.js";
 import { flag, integer, invalid, list, LOADER_OPTIONS, record, text } from "../options.js";
 import type { Awaitable, LockOptions, Tags } from "../options.js";
 import { until } from "../waiting.js";
@@ -245,6 +245,18 @@ export class Client extends LoadingCache {
     return withLock(this.#backend, name, options, body, (holder) => this.#lock(holder));
   }
 
+  /**
+   * Waits for a lock, which is renewed until it is disposed of. Declare it with `await using`: the end of the block
+   * releases it, and throws `LockLost` if it was lost.
+   *
+   * @throws `LockTimeout` after `waitMs`, or `CacheUnavailable` if the cluster was unreachable until then.
+   * @example
+   * await using lock = await client.lock("nightly");
+   */
+  lock(name: string, options: LockOptions = {}): Promise<ClientLock & AsyncDisposable> {
+    return acquireLock(this.#backend, name, options, (holder) => this.#lock(holder));
+  }
+
   /** Lists the members of a Raft group. */
   async voters(group: number, options?: CallOptions): Promise<Voters> {
     const message: Message = { method: "GET", path: votersPath(group), expects: "voters" };
@@ -268,6 +280,11 @@ export class Client extends LoadingCache {
   /** Closes all connections. Open watches, calls in flight and later calls fail with an `AbortError`. */
   close(): void {
     this.#dispatcher.close();
+  }
+
+  /** Calls `close` at the end of a block that has declared the client with `using` or `await using`. */
+  [Symbol.dispose](): void {
+    this.close();
   }
 
   async #set(key: Key, value: unknown, options: SetOptions, fence: Headers): Promise<WriteResult> {
@@ -329,7 +346,7 @@ export class Client extends LoadingCache {
     bodyOf(await this.#dispatcher.writeUnhedged(message, limits, "always"));
   }
 
-  /** Returns the lock for `withLock`'s body. Its writes carry the fencing token, so they are refused after a loss. */
+  /** Returns the application's lock. Its writes carry the fencing token, so they are refused after a loss. */
   #lock(holder: Holder): ClientLock {
     const fence = { "X-Quorate-Fence": `${percentEncode(holder.name)}=${holder.fence}` };
     const fenced = async <T>(write: () => Promise<T>): Promise<T> => {

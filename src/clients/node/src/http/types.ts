@@ -231,8 +231,8 @@ export interface Watch extends AsyncIterableIterator<WatchEvent> {
 }
 
 /**
- * A lock that `Client.withLock` has acquired. Its writes are fenced: the cluster checks the lock atomically with each
- * of them. They throw `LockLost` if the lock was lost, and have then changed nothing.
+ * A lock that `Client.lock` or `Client.withLock` has acquired. Its writes are fenced: the cluster checks the lock
+ * atomically with each of them. They throw `LockLost` if the lock was lost, and have then changed nothing.
  */
 export interface ClientLock {
   /** The fencing token, which is greater than those of all earlier owners. */

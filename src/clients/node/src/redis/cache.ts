@@ -1,5 +1,5 @@
 import { LoadingCache } from "../loading.js";
-import { type Holder, withLock } from "../lock.js";
+import { acquireLock, type Holder, withLock } from "../lock.js";
 import { callable, integer, invalid, list, LOADER_OPTIONS, record, text, ttl } from "../options.js";
 import type { Awaitable, LoaderOptions, LockOptions, Tags } from "../options.js";
 import { json, RedisBackend, type Serializer } from "./backend.js";
@@ -16,7 +16,7 @@ export interface CacheOptions extends LoaderOptions {
   serializer?: Serializer | undefined;
 }
 
-/** A lock that `Cache.withLock` has acquired. */
+/** A lock that `Cache.lock` or `Cache.withLock` has acquired. */
 export interface Lock {
   /** The fencing token, which is greater than those of all earlier owners. */
   readonly fence: number;
@@ -67,6 +67,14 @@ export class Cache extends LoadingCache {
   /** Runs `body` with the lock, and renews the lock meanwhile. Throws `LockLost` afterwards if the lock was lost. */
   withLock<T>(name: string, options: LockOptions, body: (lock: Lock) => Awaitable<T>): Promise<T> {
     return withLock(this.#backend, name, options, body, (holder) => this.#lock(holder));
+  }
+
+  /**
+   * Waits for a lock, which is renewed until it is disposed of. Declare it with `await using`: the end of the block
+   * releases it, and throws `LockLost` if it was lost.
+   */
+  lock(name: string, options: LockOptions = {}): Promise<Lock & AsyncDisposable> {
+    return acquireLock(this.#backend, name, options, (holder) => this.#lock(holder));
   }
 
   #lock(holder: Holder): Lock {
