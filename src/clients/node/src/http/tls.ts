@@ -2,14 +2,6 @@ import { readFileSync } from "node:fs";
 import tls from "node:tls";
 import type { ClientOptions } from "./types.js";
 
-/** The files in which Debian, Fedora, openSUSE, Alpine, macOS and the BSDs keep their CAs. */
-const SYSTEM_BUNDLES = [
-  "/etc/ssl/certs/ca-certificates.crt",
-  "/etc/pki/tls/certs/ca-bundle.crt",
-  "/etc/ssl/ca-bundle.pem",
-  "/etc/ssl/cert.pem",
-];
-
 /** Parsing the system's CAs takes tens of milliseconds, so the clients without TLS options share the result. */
 let defaultContext: tls.SecureContext | undefined;
 
@@ -42,25 +34,17 @@ function pem(name: string, value: unknown): string {
  * those of the system. An explicit list replaces both, so the result includes them too.
  */
 function systemCas(): string[] {
-  const { SSL_CERT_FILE, NODE_EXTRA_CA_CERTS } = process.env;
-  // Node.js 22.15 and later can also read the stores of Windows and macOS.
-  const { getCACertificates } = tls as { getCACertificates?: (type: string) => string[] };
-
-  return [
-    ...tls.rootCertificates,
-    ...readFirst(NODE_EXTRA_CA_CERTS ? [NODE_EXTRA_CA_CERTS] : []),
-    ...readFirst(SSL_CERT_FILE ? [SSL_CERT_FILE] : SYSTEM_BUNDLES),
-    ...(getCACertificates?.("system") ?? []),
-  ];
+  const stores = (["bundled", "extra", "system"] as const).flatMap((store) => tls.getCACertificates(store));
+  return [...stores, ...sslCertFile()];
 }
 
-function readFirst(paths: string[]): string[] {
-  for (const path of paths) {
-    try {
-      return [readFileSync(path, "utf8")];
-    } catch {
-      // Each system has only some of the files.
-    }
+/** Node.js counts `SSL_CERT_FILE` among the system's CAs, except on Windows and macOS. */
+function sslCertFile(): string[] {
+  const path = process.env.SSL_CERT_FILE;
+  try {
+    return path ? [readFileSync(path, "utf8")] : [];
+  } catch {
+    // OpenSSL also ignores a file that it cannot read.
+    return [];
   }
-  return [];
 }
