@@ -14,6 +14,10 @@ bootstrap: true
 # spaces. Changing it restarts the pods, and cannot be combined with adding pods. Default: NAMESPACE/RELEASE.
 clusterName: ""
 
+# The highest cluster version to which the cluster may rise. Set it to the present version during an upgrade, so that the
+# image can be rolled back after the last pod too. Changing it restarts the pods. Default: no limit.
+clusterVersionMax: null
+
 # Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair`.
 maintenance: false
 

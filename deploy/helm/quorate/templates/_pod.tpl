@@ -78,6 +78,10 @@ spec:
         {{- end }}
         # The members compare their name with that of a new node, so a change must restart them.
         - {name: QUORATE_CLUSTER_NAME, value: {{ include "quorate.clusterName" . | quote }}}
+        {{- with .Values.clusterVersionMax }}
+        # A build without this setting ignores the variable, whereas it would refuse a flag.
+        - {name: QUORATE_CLUSTER_VERSION_MAX, value: {{ int . | quote }}}
+        {{- end }}
         # An id belongs to a volume, not to a pod.
         - {name: QUORATE_AUTO_ID, value: "yes"}
         - {name: QUORATE_DATA_DIR, value: /var/lib/quorate/data}
