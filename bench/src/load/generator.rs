@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::insert_key_allocator::Inserted;
 use super::mix::{Distribution, Kind, Mix};

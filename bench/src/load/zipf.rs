@@ -3,7 +3,7 @@
 //! It uses the method of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994),
 //! as YCSB does: exact for the first two ranks, a close fit for the others, and one random number per sample.
 
-use rand::Rng;
+use rand::RngExt;
 
 /// FNV-1a, 64 bits (Fowler, Noll, Vo): offset basis and prime.
 const FNV_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
@@ -33,7 +33,7 @@ impl Zipf {
     }
 
     /// Samples a rank; 0 is the most frequent.
-    pub(crate) fn sample(&self, random: &mut impl Rng) -> u64 {
+    pub(crate) fn sample(&self, random: &mut impl RngExt) -> u64 {
         let uniform: f64 = random.random();
         let share = uniform * self.zeta;
         if share < 1.0 || self.items == 1 {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use quorate_test_resp::{Connection, Value, push_command};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::arguments::ReplayArguments;

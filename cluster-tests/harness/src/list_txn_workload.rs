@@ -15,7 +15,7 @@ use quorate_checker::transactions::{MicroOp, Transaction};
 use quorate_checker::{edn, transactions};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -9,7 +9,7 @@ use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::failover::ROUND_TRIP_SUPPORTED_NS;
 use quorate_checker::history::Consistency;
 use quorate_primitives::limits::CHUNK_BYTES;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

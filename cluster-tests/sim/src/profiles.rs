@@ -14,7 +14,7 @@
 use clap::ValueEnum;
 use quorate_checker::history::Consistency;
 use quorate_primitives::limits::CHUNK_BYTES;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::plan::{CacheLimit, DurabilityMode, Fault, Plan, Scenario, Script};
 use crate::world::clock::MS;

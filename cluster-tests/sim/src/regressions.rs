@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_cluster::GroupChange;
 use quorate_wal::testing::Fault as DiskFault;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 

@@ -86,7 +86,7 @@ async fn contention_on_a_busy_machine_causes_no_error() -> anyhow::Result<()> {
             let increment = async |address: SocketAddr, uses_script: bool| {
                 let mut connection = Connection::connect(address).await?;
                 for _ in 0..REQUESTS {
-                    let own: Vec<&str> = keys.choose_multiple(&mut rand::rng(), 3).copied().collect();
+                    let own: Vec<&str> = keys.sample(&mut rand::rng(), 3).copied().collect();
                     let script = vec![[&["EVAL", INCREMENT_ARGUMENTS, "0"][..], &own].concat()];
                     execute(&mut connection, &if uses_script { script } else { multi(&own) }).await?;
                 }

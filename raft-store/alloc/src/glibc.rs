@@ -18,17 +18,17 @@ pub(crate) const M_ARENA_MAX: c_int = -8;
 const HEAP_BYTES: usize = 64 << 20;
 
 mod ffi {
-    use std::ffi::c_int;
+    use std::ffi::{c_int, c_void};
 
     unsafe extern "C" {
         pub(super) safe fn getpagesize() -> c_int;
         pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         pub(super) safe fn malloc_trim(pad: usize) -> c_int;
-        pub(super) safe fn malloc(bytes: usize) -> *mut u8;
-        pub(super) safe fn calloc(count: usize, bytes: usize) -> *mut u8;
-        pub(super) fn realloc(block: *mut u8, bytes: usize) -> *mut u8;
-        pub(super) fn free(block: *mut u8);
-        pub(super) fn malloc_usable_size(block: *mut u8) -> usize;
+        pub(super) fn malloc(bytes: usize) -> *mut c_void;
+        pub(super) safe fn calloc(count: usize, bytes: usize) -> *mut c_void;
+        pub(super) fn realloc(block: *mut c_void, bytes: usize) -> *mut c_void;
+        pub(super) fn free(block: *mut c_void);
+        pub(super) fn malloc_usable_size(block: *mut c_void) -> usize;
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn allocated_bytes() -> u64 {
 /// # Safety
 /// The block must be null or from this module.
 pub(crate) unsafe fn usable_bytes(block: *mut u8) -> usize {
-    unsafe { ffi::malloc_usable_size(block) }
+    unsafe { ffi::malloc_usable_size(block.cast()) }
 }
 
 /// Counts a block that is null or has just been allocated, and returns it.
@@ -64,12 +64,12 @@ unsafe fn counted(block: *mut u8) -> *mut u8 {
 
 pub(crate) fn malloc(bytes: usize) -> *mut u8 {
     // SAFETY: the block is new.
-    unsafe { counted(ffi::malloc(bytes)) }
+    unsafe { counted(ffi::malloc(bytes).cast()) }
 }
 
 pub(crate) fn calloc(bytes: usize) -> *mut u8 {
     // SAFETY: the block is new.
-    unsafe { counted(ffi::calloc(bytes, 1)) }
+    unsafe { counted(ffi::calloc(bytes, 1).cast()) }
 }
 
 /// # Safety
@@ -77,7 +77,7 @@ pub(crate) fn calloc(bytes: usize) -> *mut u8 {
 pub(crate) unsafe fn realloc(block: *mut u8, bytes: usize) -> *mut u8 {
     unsafe {
         counter_of(block).fetch_sub(usable_bytes(block), Relaxed);
-        let resized = ffi::realloc(block, bytes);
+        let resized = ffi::realloc(block.cast(), bytes).cast::<u8>();
         counted(if resized.is_null() { block } else { resized });
         resized
     }
@@ -88,7 +88,7 @@ pub(crate) unsafe fn realloc(block: *mut u8, bytes: usize) -> *mut u8 {
 pub(crate) unsafe fn free(block: *mut u8) {
     unsafe {
         counter_of(block).fetch_sub(usable_bytes(block), Relaxed);
-        ffi::free(block);
+        ffi::free(block.cast());
     }
 }
 

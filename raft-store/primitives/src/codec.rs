@@ -40,7 +40,7 @@ pub enum DecodeError {
         /// The name of the value's type.
         what: &'static str,
         /// The error that postcard reported.
-        cause: postcard::Error,
+        cause: postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>,
     },
     /// This many bytes of input were left over after decoding.
     #[error("{0} trailing bytes after the end of the value")]
@@ -91,7 +91,7 @@ pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut 
 /// Appends a value in the postcard format. The order of its fields and variants is part of that format.
 pub fn put_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     // Postcard fails only for a full buffer or a sequence of unknown length.
-    *out = postcard::to_extend(value, std::mem::take(out)).expect("plain data serialises");
+    postcard::to_extend(value, out).expect("plain data serialises");
 }
 
 /// Decodes the output of the `put_…` functions.

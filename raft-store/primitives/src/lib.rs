@@ -44,4 +44,4 @@ pub type GroupId = u32;
 pub type NodeId = u64;
 
 /// A list that stores a single item without allocating.
-pub type Few<T> = smallvec::SmallVec<[T; 1]>;
+pub type Few<T> = smallvec::SmallVec<T, 1>;

@@ -9,6 +9,7 @@
 //! | [`health`] | The health of a group and of the cluster |
 //! | [`idempotency`] | The conversion of a write to an idempotent one |
 //! | [`functions`] | Function libraries |
+//! | [`base64`](mod@base64) | The encoding of binary keys and values in JSON |
 //!
 //! Create an error with [`error::Error::not_applied`] only if the request certainly had no effect, because
 //! clients then retry it. Otherwise use [`error::Error::unknown`].
@@ -17,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod base64;
 pub mod batch_fault;
 pub mod error;
 pub mod functions;

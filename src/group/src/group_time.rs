@@ -124,7 +124,7 @@ impl GroupClock {
         }
         let adjust = |offset: i64| Some(reading.offset().max(offset.saturating_sub_unsigned(slew_ms)));
         // The update cannot fail, because `adjust` always returns a value.
-        let _ = self.offset.fetch_update(Ordering::AcqRel, Ordering::Acquire, adjust);
+        let _ = self.offset.try_update(Ordering::AcqRel, Ordering::Acquire, adjust);
     }
 
     /// Makes this clock the source of group time. Called once `map` has all entries from earlier terms.

@@ -44,6 +44,7 @@ pub(crate) async fn publish(status: Arc<ReplicaStatus>, changes: watch::Sender<(
 
 /// Ends the leadership of a replica whose removal is committed. It first offers the leadership to the voter
 /// with the longest log, and then makes openraft recompute its role, which steps it down.
+#[expect(clippy::result_large_err, reason = "the error is openraft's")]
 async fn step_down_if_removed(status: &ReplicaStatus) -> Result<(), Fatal<TypeConfig>> {
     let is_removed = |metrics: &GroupMetrics| {
         metrics.state == ServerState::Leader

@@ -19,9 +19,8 @@
 use std::borrow::Cow;
 
 use axum::http::HeaderValue;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{ContentTypeError, content_of};
 use quorate_node::errors::{check_value_size, invalid_value};

@@ -81,7 +81,7 @@ impl<K: Ord> RateLimiter<K> {
         if let Some(rate) = rates.get(key) {
             let cost_ns = (operations as u64).saturating_mul(NS_PER_S) / rate.per_second.max(1);
             let later = |due_ns: u64| Some(due_ns.max(now_ns).saturating_add(cost_ns));
-            let _ = rate.next_arrival_ns.fetch_update(Relaxed, Relaxed, later);
+            let _ = rate.next_arrival_ns.try_update(Relaxed, Relaxed, later);
         }
     }
 }

@@ -5,7 +5,7 @@ mod group_time;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 use crate::model::{Interval, Model};

@@ -7,7 +7,7 @@
 mod store;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(crate) use self::store::Store;
 use crate::history::{Consistency, Expect, Input, Operation, Outcome};

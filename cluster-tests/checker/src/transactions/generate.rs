@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{MicroOp, Transaction};
 use crate::history::Outcome;

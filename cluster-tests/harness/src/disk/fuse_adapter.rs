@@ -3,12 +3,12 @@
 
 use std::ffi::OsStr;
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BsdFileFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, Mode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::io::Errno;
 
@@ -81,29 +81,30 @@ impl Filesystem for Adapter {
         &self,
         _: &Request,
         inode: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        changes: SetAttr,
+        _: Option<FileHandle>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut state = self.0.lock();
-        let resized = size.map_or(Ok(()), |size| state.resize(inode.0, size));
+        let resized = changes.size.map_or(Ok(()), |size| state.resize(inode.0, size));
         match resized.and_then(|()| state.attributes(inode.0)) {
             Ok(attributes) => reply.attr(&TTL, &attributes),
             Err(error) => reply.error(errno(error)),
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         match self.0.lock().create(parent.0, name, Node::Directory(Names::default())) {
             Ok(attributes) => reply.entry(&TTL, &attributes, Generation(0)),
             Err(error) => reply.error(errno(error)),
@@ -115,9 +116,12 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _: Mode,
+        _umask: Mode,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mut state = self.0.lock();
@@ -145,13 +149,13 @@ impl Filesystem for Adapter {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        // Only mode 0, plain allocation, is modelled. Flags such as those that punch holes are not.
-        let done = match mode {
-            0 => self.0.lock().reserve(inode.0, offset.saturating_add(length)),
-            _ => Err(Errno::OPNOTSUPP),
+        // Only plain allocation is modelled. Flags such as those that punch holes are not.
+        let done = match mode.is_empty() {
+            true => self.0.lock().reserve(inode.0, offset.saturating_add(length)),
+            false => Err(Errno::OPNOTSUPP),
         };
         send_result(reply, done);
     }
@@ -172,6 +176,7 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         _: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let mut state = self.0.lock();
@@ -180,7 +185,7 @@ impl Filesystem for Adapter {
         send_result(reply, renamed);
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let mut state = self.0.lock();
         match state.powered().and_then(|state| state.tree.file(inode.0).map(|_| ())) {
             Ok(()) => {

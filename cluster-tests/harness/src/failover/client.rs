@@ -13,7 +13,7 @@ use hyper::Method;
 use quorate_primitives::slot::slot_of;
 use quorate_test_resp::{Connection, Value, push_command};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};

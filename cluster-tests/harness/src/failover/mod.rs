@@ -18,7 +18,7 @@ use anyhow::{Context, anyhow, ensure};
 use quorate_test_resp::{Connection, Value};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

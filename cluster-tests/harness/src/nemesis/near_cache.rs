@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use quorate_client::{Client, HttpPeers, NearCache, NearCacheOptions, NearRead};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use super::plan::SEED_STEP;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::workload::Protocol;
 
@@ -171,7 +171,7 @@ impl Plan {
     pub fn generate(seed: u64, duration: Duration, allowed: &[Kind], nodes: Option<u64>) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let count = random.random_range(KINDS_MIN.min(allowed.len())..=allowed.len());
-        let mut kinds: Vec<Kind> = allowed.choose_multiple(&mut random, count).copied().collect();
+        let mut kinds: Vec<Kind> = allowed.sample(&mut random, count).copied().collect();
         kinds.sort_unstable();
 
         let pick = |from: &[u64], random: &mut StdRng| *from.choose(random).unwrap_or(&3);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

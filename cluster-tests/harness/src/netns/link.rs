@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 /// The longest time that a packet may queue on a rate-limited link before it is dropped, as in a router.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(400);
@@ -81,7 +81,7 @@ impl Conditions {
 
     /// Decides whether and when a packet is delivered. `now` is any monotonic clock, and `flow` is this
     /// link's state.
-    pub fn pass(&self, flow: &mut Flow, now: Duration, bytes: usize, random: &mut impl Rng) -> Delivery {
+    pub fn pass(&self, flow: &mut Flow, now: Duration, bytes: usize, random: &mut impl RngExt) -> Delivery {
         match self.cut {
             Cut::Open => {}
             Cut::Reset => return Delivery::Refused,
@@ -113,7 +113,7 @@ impl Conditions {
         Some(wait + takes)
     }
 
-    fn travel(&self, random: &mut impl Rng) -> Duration {
+    fn travel(&self, random: &mut impl RngExt) -> Duration {
         let reorder_delay = if random.random_bool(self.reorder) { REORDER_DELAY } else { Duration::ZERO };
         self.delay + self.jitter.mul_f64(random.random::<f64>()) + reorder_delay
     }

@@ -1,6 +1,6 @@
 //! Network partition shapes, and the links that each one cuts.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::conditions::{CLIENTS, End, Links};
@@ -48,7 +48,7 @@ impl Shape {
     ];
 
     /// Returns the links that this shape cuts between `nodes`. The first node is the target.
-    pub fn cuts(self, nodes: &[End], random: &mut impl Rng) -> Links {
+    pub fn cuts(self, nodes: &[End], random: &mut impl RngExt) -> Links {
         let Some((&one, others)) = nodes.split_first() else { return Links::new() };
         let to_others = || others.iter().map(move |&other| (one, other));
         let swapped = |(from, to)| (to, from);
@@ -82,7 +82,7 @@ fn between(left: &[End], right: &[End]) -> Links {
     both_ways(left.iter().flat_map(|&from| right.iter().map(move |&to| (from, to))))
 }
 
-fn ring(nodes: &[End], random: &mut impl Rng) -> Links {
+fn ring(nodes: &[End], random: &mut impl RngExt) -> Links {
     let mut order = nodes.to_vec();
     order.shuffle(random);
     let next = |at: usize| order[(at + 1) % order.len()];

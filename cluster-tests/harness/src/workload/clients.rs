@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_checker::history::Operation;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

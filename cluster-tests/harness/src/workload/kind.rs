@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use clap::ValueEnum;
 use quorate_checker::hash_field;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::Serialize;
 

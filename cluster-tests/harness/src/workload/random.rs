@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_checker::history::Consistency;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::kind::Kind;
 use super::{Workload, large_values};

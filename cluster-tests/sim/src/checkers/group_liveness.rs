@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_checker::history::{Consistency, Input, Outcome};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::checkers::liveness;

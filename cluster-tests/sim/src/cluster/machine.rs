@@ -22,7 +22,7 @@ use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;
 use quorate_wal::Disk;
 use quorate_wal::testing::FaultyDisk;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::client::near_cache::NodeNearCache;

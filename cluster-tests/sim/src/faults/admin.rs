@@ -4,7 +4,7 @@
 use quorate_api::types::OperationState;
 use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_primitives::slot::SLOTS;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};
 

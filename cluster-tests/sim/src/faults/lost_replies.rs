@@ -6,7 +6,7 @@
 //! leader, through a snapshot, or to another group.
 
 use quorate_primitives::slot::SLOTS;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};
 

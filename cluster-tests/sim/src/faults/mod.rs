@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use admin::cancel_operations;
 use quorate_wal::testing::Fault as DiskFault;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 

@@ -1,7 +1,7 @@
 //! Network faults in the simulator: partitions of various shapes, slow links, and narrow links, which have
 //! very little bandwidth or drop large packets.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::Nemesis;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate_group::limits::RECOVERY_WAIT_MAX;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 //! only if it logs an entry. The groups can therefore disagree about the time after the second outage, which
 //! corrects the clocks. If the clocks were behind, that correction is itself a step ahead.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Nemesis, Undo};
 use crate::cluster::Cluster;

@@ -19,7 +19,7 @@ use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::outcome::Outcome;
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode};
 use quorate_client::PeerClient as _;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::json;

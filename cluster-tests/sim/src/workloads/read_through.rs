@@ -22,7 +22,7 @@ use quorate_state::command::{
     AcquireLock, Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
 };
 use quorate_state::map::ValuePart;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep};

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 
 use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_primitives::simulation::World;
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::time::Instant;

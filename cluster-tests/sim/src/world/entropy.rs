@@ -10,7 +10,7 @@
 use std::cell::RefCell;
 use std::ffi::{c_uint, c_void};
 
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::world::seed::Seed;

@@ -27,12 +27,11 @@ impl Inner {
     fn bytes(&mut self, bytes: &[u8]) {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, &byte| number << 8 | u64::from(byte));
         self.add(bytes.len() as u64);
-        let chunks = bytes.chunks_exact(size_of::<u64>());
-        let rest = number(chunks.remainder());
+        let (chunks, rest) = bytes.as_chunks::<{ size_of::<u64>() }>();
         for chunk in chunks {
             self.add(number(chunk));
         }
-        self.add(rest);
+        self.add(number(rest));
     }
 }
 

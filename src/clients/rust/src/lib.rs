@@ -44,6 +44,7 @@
 
 #![forbid(unsafe_code)]
 
+mod base64;
 mod batch;
 mod cache;
 mod call;

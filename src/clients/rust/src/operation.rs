@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::base64::{BASE64, Engine as _};
 use crate::entry::{PutBody, ReceivedEntry};
 use crate::keys::{Counter, Deleted};
 use crate::{ClientError, FetchedEntry, ProblemDetails, ProblemType, Put, PutResult, millis};

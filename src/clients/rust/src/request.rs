@@ -4,13 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::{Method, Request};
 use serde::de::DeserializeOwned;
 
+use crate::base64::{BASE64, Engine as _};
 use crate::routing::Endpoint;
 use crate::{ClientError, encode, headers, millis};
 

@@ -48,6 +48,10 @@ pub(crate) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, Want
 }
 
 /// Returns the provider that the [crate's documentation](crate#cryptography) describes.
+#[expect(
+    deprecated,
+    reason = "the successor of `ring` is a long C build, and only `builder` reads the application's features"
+)]
 fn provider() -> Arc<CryptoProvider> {
     #[cfg(feature = "ring")]
     if CryptoProvider::get_default().is_none() {

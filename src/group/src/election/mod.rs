@@ -232,6 +232,7 @@ impl Election {
         true
     }
 
+    #[expect(clippy::result_large_err, reason = "the error is openraft's")]
     pub(crate) async fn last_log(&self) -> Result<Option<LogId>, Fatal<TypeConfig>> {
         self.raft.with_raft_state(|state: &RaftState<TypeConfig>| state.log_ids.last().copied()).await
     }
@@ -260,6 +261,7 @@ impl Election {
     }
 
     /// Makes openraft start an election if its vote is still `vote`.
+    #[expect(clippy::result_large_err, reason = "the error is openraft's")]
     pub(crate) async fn campaign_if_unchanged(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
         self.own_campaigns.record(vote.leader_id.term + 1);
         let if_unchanged = TransferLeaderRequest::new(vote, self.node, None);

@@ -93,7 +93,7 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
         let mut reading = tokio::spawn(async move { read(&reader, "key", lease).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         // The expiry time may have come between the write and the pause: then there is nothing to wait for.
-        if leader.map().read_recursive().time_ms() < GroupTime::from_ms(expiry_time) {
+        if leader.map().read().time_ms() < GroupTime::from_ms(expiry_time) {
             assert!(early.is_err(), "no tick can have been applied: {early:?}");
         }
         drop(paused);

@@ -89,7 +89,7 @@ async fn partitioned_leader_reports_appended_proposals_as_unknown() {
     let others = rig.others(&[cut_off]);
     // Proposals keep arriving while the other nodes elect a leader: some before the old leader notices, and
     // some after.
-    for number in 0.. {
+    for number in 0..u32::MAX {
         let group = rig.at(cut_off);
         let name = format!("lost-{number:04}");
         proposals
@@ -153,7 +153,7 @@ async fn outcomes_are_accurate_across_leadership_transfers() {
 }
 
 async fn keep_proposing(rig: Arc<TestGroup>, node: NodeId, outcomes: Outcomes) {
-    for number in 0.. {
+    for number in 0..u32::MAX {
         let name = format!("moving-{node}-{number:04}");
         let outcome = propose(&rig.at(node), append(&name, "x")).await.map(drop);
         outcomes.lock().push((name, outcome));

@@ -310,7 +310,7 @@ impl MetadataStore {
         let router = &self.requests.router;
 
         // Counting from the node's id makes different nodes begin with different peers.
-        for attempt in self.storage.id as usize.. {
+        for attempt in (0..usize::MAX).map(|count| count.wrapping_add(self.storage.id as usize)) {
             router.metadata.fetch_requested().await;
             let Some(metadata) = self.get() else { continue };
             let is_candidate = |node: &NodeId| *node != self.storage.id && !router.is_unresponsive(*node);

@@ -439,7 +439,7 @@ fn next_segment(
                     && can_join_txn(write)
                     && segment.indexes[joinable..].iter().all(|&earlier| can_join_txn(&writes[earlier]));
                 let groups =
-                    group.map(|group| Few::from_buf([group])).or_else(|| groups_of_nested(metadata, write));
+                    group.map(|group| Few::from([group])).or_else(|| groups_of_nested(metadata, write));
                 let Some(groups) = groups.filter(|_| can_join) else {
                     segment.indexes.extend(is_first.then_some(index));
                     break;
@@ -464,7 +464,7 @@ fn next_segment(
     // transaction, and they lock nothing.
     if let [(Some(group), _), (Some(_), second)] = runs[..] {
         segment.indexes.truncate(second);
-        segment.groups = Few::from_buf([group]);
+        segment.groups = Few::from([group]);
     }
     Ok(segment)
 }

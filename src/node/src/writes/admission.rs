@@ -369,7 +369,7 @@ impl Admission {
     fn fullest_node_bytes(&self, metadata: &ClusterMetadata, group: GroupId) -> u64 {
         let Some(nodes) = metadata.groups.get(&group) else { return u64::MAX };
 
-        let mut totals: Few<u64> = Few::from_elem(0, nodes.len());
+        let mut totals: Few<u64> = std::iter::repeat_n(0, nodes.len()).collect();
         for (&other, other_nodes) in &metadata.groups {
             if other_nodes.is_disjoint(nodes) {
                 continue;

@@ -85,12 +85,12 @@ async fn revocation_reaches_every_node_in_time() {
     for round in 0..5 {
         let (id, token) = secured.token(&format!("t{round}"), &["%R~* +@all -@admin"]).await;
         let mut connections = Vec::new();
-        for index in 0..3 {
+        for (index, server) in secured.cluster.servers.iter().enumerate() {
             eventually("the token is known", async || {
                 (read(index, token.clone()).await == 404).then_some(())
             })
             .await;
-            let mut redis = Redis::connect(secured.cluster.servers[index].resp).await;
+            let mut redis = Redis::connect(server.resp).await;
             assert_eq!(redis.call(&format!("AUTH {token}")).await, "+OK");
             connections.push(redis);
         }

@@ -43,7 +43,7 @@ async fn elements_move_between_groups_while_others_push() {
     let address = cluster.servers[0].resp;
     let pushing = tokio::spawn(async move {
         let mut redis = Redis::connect(address).await;
-        for number in 0.. {
+        for number in 0..u32::MAX {
             redis.call(&format!("LPUSH source {number}")).await;
         }
     });

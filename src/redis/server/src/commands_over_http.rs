@@ -8,10 +8,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_api::error::Error;
 use quorate_auth::Caller;
 use quorate_commands::errors;
@@ -313,11 +312,10 @@ impl<'a> ReplyReader<'a> {
 
     fn string(&self, bytes: &[u8]) -> Json {
         if self.base64 {
-            return json!(BASE64_STANDARD.encode(bytes));
+            return json!(BASE64.encode(bytes));
         }
         // No RESP2 reply is an object, so the marker cannot be mistaken for a value.
-        std::str::from_utf8(bytes)
-            .map_or_else(|_| json!({ "value_b64": BASE64_STANDARD.encode(bytes) }), Json::from)
+        std::str::from_utf8(bytes).map_or_else(|_| json!({ "value_b64": BASE64.encode(bytes) }), Json::from)
     }
 }
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_api::types::{ContentTypeError, content_of};
 use quorate_http::json_value;
 use quorate_primitives::time::UnixTime;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::HeaderName;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_api::types::NamespaceView;
 use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};

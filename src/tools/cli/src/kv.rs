@@ -3,10 +3,9 @@
 use std::io::Read;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use hyper::header::IF_NONE_MATCH;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT};
@@ -80,7 +79,7 @@ fn raw_value(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     match entry.value_b64 {
         None => Ok(text(&entry.value).into_bytes()),
         Some(collection) if !collection.get().starts_with('"') => Ok(collection.get().into()),
-        Some(encoded) => STANDARD
+        Some(encoded) => BASE64
             .decode(text(&encoded))
             .map_err(|error| Failure::invalid_response(format!("value_b64: {error}"))),
     }
@@ -160,7 +159,7 @@ fn set_body(value: Vec<u8>, is_json: bool, ttl: Option<Duration>) -> Result<Stri
     } else {
         match String::from_utf8(value) {
             Ok(text) => ("value", Value::from(text).to_string()),
-            Err(error) => ("value_b64", Value::from(STANDARD.encode(error.as_bytes())).to_string()),
+            Err(error) => ("value_b64", Value::from(BASE64.encode(error.as_bytes())).to_string()),
         }
     };
     let ttl = ttl.map(|ttl| format!(r#","ttl_ms":{}"#, ms(ttl))).unwrap_or_default();

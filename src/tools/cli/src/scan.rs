@@ -1,7 +1,6 @@
 //! `quorate scan`: lists keys.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
@@ -71,7 +70,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
             }
             (Some(key), _) => lines.extend_from_slice(key.as_bytes()),
             (None, Some(encoded)) if format == Format::Raw => {
-                lines.extend(STANDARD.decode(&encoded).map_err(Failure::invalid_response)?)
+                lines.extend(BASE64.decode(&encoded).map_err(Failure::invalid_response)?)
             }
             (None, Some(encoded)) => {
                 lines.extend_from_slice(BASE64_PREFIX.as_bytes());

@@ -224,7 +224,7 @@ async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundCo
     let ended = tokio::select! {
         biased;
         ended = drive(&mut stream, &mut reader, &inbound, context) => ended,
-        never = poll_only_when_woken(renewal) => match never {},
+        never = poll_only_when_woken(renewal) => never,
     };
 
     if matches!(ended, CloseReason::Closed) {

@@ -64,8 +64,8 @@ pub(super) async fn schedule(
     peer: NodeId,
     relay: Option<NodeId>,
     start: impl FnOnce(),
-) -> std::convert::Infallible {
-    let Some(session) = session else { return pending().await };
+) -> ! {
+    let Some(session) = session else { pending().await };
     tokio::select! {
         () = session.own_certificate_changed() => {}
         () = context.renewals.relay_certificate_changed(relay, &session) => {}

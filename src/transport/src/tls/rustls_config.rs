@@ -64,6 +64,10 @@ pub(super) fn verify_node(
 
 /// Returns the default provider of the process, which an application that embeds a node may have installed,
 /// or else `ring`. Without the feature `ring`, the features of the application's rustls decide.
+#[expect(
+    deprecated,
+    reason = "the successor of `ring` is a long C build, and only `builder` reads the application's features"
+)]
 fn provider() -> Arc<CryptoProvider> {
     #[cfg(feature = "ring")]
     if CryptoProvider::get_default().is_none() {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quorate_client::PeerClient as _;
 use quorate_http::NodeInProcess;
 use quorate_primitives::key::Key;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 

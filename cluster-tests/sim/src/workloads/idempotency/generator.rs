@@ -17,7 +17,7 @@ use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::{
     AcquireLock, Append, Branch, Command, Condition, Content, Delete, Expiry, Incr, ReleaseLock, Set, Txn,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 

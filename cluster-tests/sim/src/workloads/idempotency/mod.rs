@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorate_primitives::key::Key;
 use quorate_state::command::Reply;
 use quorate_state::map::ValuePart;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

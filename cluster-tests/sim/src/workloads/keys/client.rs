@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_checker::history::{Input, Operation, Outcome, Output};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;

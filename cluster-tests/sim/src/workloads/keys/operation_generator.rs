@@ -5,7 +5,7 @@
 
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::plan::Plan;

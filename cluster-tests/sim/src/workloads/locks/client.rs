@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_node::LockResult;
 use quorate_primitives::key::Key;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::sync::oneshot::error::TryRecvError;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_node::lock_key;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

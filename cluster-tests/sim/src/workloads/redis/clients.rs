@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_test_resp::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 

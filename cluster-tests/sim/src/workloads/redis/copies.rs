@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_client::{ChangeEvent, FetchedEntry, NearCache, NearCacheOptions, WatchOptions};
 use quorate_test_resp::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::{sleep, timeout};

@@ -28,7 +28,7 @@ use quorate_config::namespace::EvictionPolicy;
 use quorate_test_resp::Value;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(crate) use self::coordinator::run_scenario;
 use self::copies::{Kind, LocalCopy};

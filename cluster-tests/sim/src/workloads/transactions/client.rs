@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_checker::history::{Consistency, Outcome};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tokio::sync::oneshot;

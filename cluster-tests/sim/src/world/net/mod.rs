@@ -19,7 +19,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub use self::link::Link;

@@ -356,7 +356,7 @@ impl Executor<'_> {
         let mut unchecked_bytes = 0;
         let elapsed = self.elapsed();
 
-        for (completed, (row, step)) in run.steps.drain(..).enumerate() {
+        for (completed, (row, step)) in std::mem::take(&mut run.steps).into_iter().enumerate() {
             let is_read = matches!(step, Step::Read(..));
             let reply = match step {
                 Step::Ready(value) => value,

@@ -32,7 +32,7 @@ pub(super) enum CachedKeyState {
 
 /// The clients that have cached a key, sorted by mailbox id.
 #[derive(Debug, Default)]
-pub(super) struct CachingClients(SmallVec<[(u64, CachedKeyState); 1]>);
+pub(super) struct CachingClients(SmallVec<(u64, CachedKeyState), 1>);
 
 impl CachingClients {
     pub(super) fn get(&self, client_id: u64) -> Option<CachedKeyState> {
@@ -59,7 +59,7 @@ impl CachingClients {
         is_affected: impl Fn(u64) -> bool,
         mut notify: impl FnMut(u64),
     ) {
-        self.0.retain(|(client_id, state)| match state {
+        self.0.retain_mut(|(client_id, state)| match state {
             _ if !is_affected(*client_id) => true,
             CachedKeyState::AsOf(as_of) if as_of.includes(change) => true,
             CachedKeyState::AsOf(_) => {

@@ -8,12 +8,11 @@ mod selection;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::Method;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_api::types::{ClusterView, NamespaceView};
 use quorate_cli_io::api_client::{CliRequest, read_failed, write_failed};
 use quorate_cli_io::command_context::ApiSession;
@@ -524,7 +523,7 @@ async fn write_keys(
 }
 
 fn library_code(library: &SavedLibrary) -> Result<Vec<u8>, Failure> {
-    BASE64_STANDARD.decode(&library.code).map_err(|error| {
+    BASE64.decode(&library.code).map_err(|error| {
         Failure::error("The backup cannot be used", format!("invalid function library: {error}"))
     })
 }

@@ -7,10 +7,9 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_auth::{Caller, User};
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::progress::Counter;

@@ -67,7 +67,8 @@ fn parse_manifest(manifest: &[u8], dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
             continue;
         }
         let words = split_arguments(line).unwrap_or_default();
-        let value = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key).map(|pair| &pair[1][..]);
+        let value =
+            |key: &str| words.as_chunks().0.iter().find(|[name, _]| name == key).map(|[_, value]| &value[..]);
         let path =
             value("file").filter(|name| !name.contains(&b'/')).map(|name| dir.join(OsStr::from_bytes(name)));
         match (path, value("type")) {

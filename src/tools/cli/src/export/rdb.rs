@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use quorate_api::base64::{BASE64, Engine as _};
 use quorate_cli_io::error::Failure;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
@@ -67,8 +66,7 @@ impl RdbExport {
         let first = selection.first_namespace();
         let owner = if first < NUMBERED_NAMESPACES { DEFAULT_NAMESPACE } else { first };
         for library in head.libraries.iter().filter(|library| library.namespace == owner) {
-            writer
-                .put_library(out, &BASE64_STANDARD.decode(&library.code).map_err(Failure::invalid_response)?);
+            writer.put_library(out, &BASE64.decode(&library.code).map_err(Failure::invalid_response)?);
         }
         let names = head.namespaces.iter().map(|(id, saved)| (*id, saved.name.clone())).collect();
         Ok(Self {

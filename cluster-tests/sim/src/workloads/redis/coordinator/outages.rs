@@ -4,7 +4,7 @@
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::GroupId;
 use quorate_test_resp::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 
 use super::load::{Commands, Pace, SCRIPT, increments, mget, multi};
@@ -94,7 +94,7 @@ pub(super) fn contended_crash(bench: &mut Bench) -> Result {
         let counters = counters.clone();
         let load = bench.start_load(&others, 4, pace, move |random| {
             let count = random.random_range(2..=counters.len());
-            commands(&counters.choose_multiple(random, count).cloned().collect::<Vec<_>>())
+            commands(&counters.sample(random, count).cloned().collect::<Vec<_>>())
         });
         // A load's seed is derived from its start time, so each load must start at a different time.
         bench.sim.pass(MS).map(|()| load)

@@ -21,7 +21,7 @@ const INLINE_ARGUMENTS_MAX: usize = 32;
 pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
     let (count, mut at) =
         number(buffer, 0, b'*').filter(|(count, _)| (1..=limits.arguments).contains(count))?;
-    let mut ranges = SmallVec::<[Range<usize>; INLINE_ARGUMENTS_MAX]>::new();
+    let mut ranges = SmallVec::<Range<usize>, INLINE_ARGUMENTS_MAX>::new();
     let mut bytes = 0;
     for _ in 0..count {
         let (len, start) = number(buffer, at, b'$')?;
