@@ -39,7 +39,7 @@ use live_install::PendingInstall;
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use panics::catch_apply_panic;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{
     FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, LONG_ENTRY_WORK_BYTES,
@@ -274,7 +274,8 @@ impl GroupStateMachine {
             self.observer.on_changes(&log_id, map.version(), map.change_feed().take());
             self.publish(log_id, &map);
         }
-        drop(map);
+        // After a plain unlock, the next entry would take the lock again before a waiting reader wakes.
+        RwLockWriteGuard::unlock_fair(map);
 
         if !events.is_empty() {
             self.observer.on_key_events(&log_id, events);
