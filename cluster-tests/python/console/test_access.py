@@ -22,7 +22,7 @@ THEMES = {"light": EVERYTHING, "dark": COLOURS}
 
 @pytest.fixture(scope="module")
 def axe(module_testbed):
-    return (npm_install(module_testbed.directory, "axe-core@4.14.1") / "axe-core/axe.min.js").read_text()
+    return (npm_install(module_testbed.directory, "axe-core@4.14.2") / "axe-core/axe.min.js").read_text()
 
 
 def audit(axe, page, where, options):

@@ -35,7 +35,7 @@ def cluster(module_testbed, options):
 
 @pytest.fixture(scope="module")
 def nodejs(module_testbed):
-    return ["env", f"NODE_PATH={npm_install(module_testbed.directory, 'ioredis@6.0.0', 'redis@6.4.0')}", "node"]
+    return ["env", f"NODE_PATH={npm_install(module_testbed.directory, 'ioredis@6.2.0', 'redis@6.4.0')}", "node"]
 
 
 @pytest.fixture
@@ -94,6 +94,8 @@ def upgrade_and_roll_back(cluster, client):
         for node in cluster.nodes:
             node.stop()
             node.command[0] = binary
+            # A rise of the cluster version would rule out the rollback.
+            node.env["QUORATE_CLUSTER_VERSION_MAX"] = node.stored_version()
             node.restart()
             await_progress(client)
 

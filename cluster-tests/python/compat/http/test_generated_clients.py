@@ -36,6 +36,7 @@ def test_python(testbed, cluster, description):
 
 
 def test_typescript(testbed, cluster, description):
+    # openapi-typescript calls the compiler as a library, and requires version 5 of it.
     packages = ["openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3"]
     programs = npm_install(testbed.directory, *packages) / ".bin"
     shutil.copy(HERE / "client.mts", testbed.directory)

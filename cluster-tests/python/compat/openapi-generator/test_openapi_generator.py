@@ -19,7 +19,7 @@ GO_LIBRARIES = "/usr/share/gocode"
 @pytest.fixture(scope="module")
 def generate(module_testbed, cluster):
     require("java")
-    python = virtual_environment(module_testbed.directory / "venv", "openapi-generator-cli==7.26.0")
+    python = virtual_environment(module_testbed.directory / "venv", "openapi-generator-cli==7.29.0")
     description = module_testbed.directory / "openapi.json"
     description.write_text(json.dumps(cluster.node(1).api("GET", "/v1/openapi.json")))
 
@@ -34,8 +34,8 @@ def test_typescript_fetch(testbed, cluster, generate):
     generate("typescript-fetch", testbed.directory / "quorate")
     shutil.copy(HERE / "client.ts", testbed.directory)
 
-    programs = npm_install(testbed.directory, "typescript@5.9.3") / ".bin"
-    run(programs / "tsc", *"--strict --module commonjs --target es2022 client.ts".split(), cwd=testbed.directory)
+    programs = npm_install(testbed.directory, "typescript@7.1.2") / ".bin"
+    run(programs / "tsc", *"--strict --module commonjs --target es2026 client.ts".split(), cwd=testbed.directory)
     run("node", "client.js", cluster.node(1).url, cwd=testbed.directory)
 
 
