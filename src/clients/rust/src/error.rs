@@ -16,7 +16,9 @@ const TEXT_MAX: usize = 200;
 pub enum Outcome {
     /// The write was not applied, and never will be.
     NotApplied,
-    /// The write may have been applied, or may still be applied, at most once.
+    /// The write may have been applied, or may still be applied, at most once. An outcome that only a newer
+    /// server knows is read as this one.
+    #[serde(other)]
     Unknown,
 }
 
@@ -255,6 +257,12 @@ impl ClientError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unknown_outcome_keeps_the_rest_of_the_problem() {
+        let problem = ProblemDetails::parse(409, br#"{"type":"/problems/conflict","outcome":"partial"}"#);
+        assert_eq!((problem.kind(), problem.outcome), ("conflict", Some(Outcome::Unknown)));
+    }
 
     #[test]
     fn parses_problem_json_and_plain_text() {

@@ -81,6 +81,7 @@ pub enum ProblemType {
     /// The data has outgrown the disk.
     DiskFull,
     /// The response has no type that this client knows, for example because a proxy has sent it.
+    #[serde(other)]
     Other,
 }
 

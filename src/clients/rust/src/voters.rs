@@ -20,6 +20,7 @@ pub struct Voters {
     /// The nodes that vote.
     pub voters: Vec<u64>,
     /// The nodes that replicate the group without voting.
+    #[serde(default)]
     pub learners: Vec<u64>,
 }
 
@@ -27,19 +28,24 @@ pub struct Voters {
 #[derive(Deserialize)]
 struct ClusterOperation {
     id: String,
+    #[serde(default)]
     state: State,
     error: Option<OperationError>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum State {
-    Running,
     Done,
     Failed,
+    /// Also a state that only a newer server knows. If it lasts until the deadline, the outcome is unknown.
+    #[default]
+    #[serde(other)]
+    Running,
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct OperationError {
     kind: String,
     detail: String,

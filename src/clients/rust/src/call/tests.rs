@@ -328,6 +328,22 @@ async fn invalidations_and_changes_of_voters_are_not_hedged() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_of_voters_outlasts_unknown_states_and_missing_fields() {
+    let (client, _) = FakeNodes::start(&["a"], |sent| match sent.number {
+        0 => respond(202, r#"{"id":"o","state":"queued"}"#),
+        1 => respond(200, r#"{"id":"o"}"#),
+        2 => respond(200, r#"{"id":"o","state":"failed","error":{"kind":"conflict","outcome":"partial"}}"#),
+        _ => respond(200, r#"{"voters":[1]}"#),
+    });
+    let error = client.add_voter(1, 4).await.unwrap_err();
+    assert_eq!(
+        (error.problem_type(), error.outcome()),
+        (Some(crate::ProblemType::Conflict), Outcome::Unknown)
+    );
+    assert_eq!(client.voters(1).await.unwrap().voters, [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn fill_lease_is_requested_from_the_node_that_served_the_read() {
     // The requests are the read, its hedge, the request for the fill lease (the right to load the key), and
     // the write of the loaded value. The third is slow, but must not be hedged.

@@ -13,29 +13,35 @@ const SLOTS: u16 = 16_384;
 /// The CRC16 that maps keys to slots (Redis Cluster specification, "Key distribution model").
 const SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
-/// The response of `GET /v1/topology`.
+/// The response of `GET /v1/topology`. Without the fields that have a default, the client loses only its
+/// preference among the nodes.
 #[derive(Debug, Deserialize)]
 pub(super) struct ReceivedTopology {
     cluster_id: String,
     nodes: Vec<ReceivedNode>,
+    #[serde(default)]
     groups: Vec<Group>,
+    #[serde(default)]
     slots: Vec<SlotRange>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct ReceivedNode {
     id: u64,
     url: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct Group {
     id: u32,
     leader: Option<u64>,
     replicas: Vec<u64>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct SlotRange {
     first: u16,
     last: u16,
@@ -132,6 +138,18 @@ mod tests {
             "slots": [{ "first": 8192, "last": 16383, "group": 1 }, { "first": 0, "last": 8191, "group": 2 }],
         });
         Topology::new(serde_json::from_value(received).unwrap(), needs_tls).unwrap()
+    }
+
+    #[test]
+    fn nodes_are_discovered_although_fields_are_missing() {
+        let nodes = json!([{ "id": 1, "url": "http://a:7070" }, { "id": 2 }]);
+        for received in [
+            json!({ "cluster_id": "c", "nodes": nodes }),
+            json!({ "cluster_id": "c", "nodes": nodes, "groups": [{ "id": 1 }], "slots": [{ "last": 16383 }] }),
+        ] {
+            let topology = Topology::new(serde_json::from_value(received).unwrap(), false).unwrap();
+            assert_eq!(topology.urls_in_order(Some(b"foo")).count(), 1);
+        }
     }
 
     /// Returns all URLs that come first for the key `foo`. The order is partly random, so it is sampled
