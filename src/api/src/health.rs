@@ -28,6 +28,9 @@ pub enum HealthState {
     Degraded = 1,
     /// Some keys cannot be written.
     Unavailable = 2,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown = 3,
 }
 
 impl HealthState {
@@ -37,6 +40,7 @@ impl HealthState {
             Self::Available => "available",
             Self::Degraded => "degraded",
             Self::Unavailable => "unavailable",
+            Self::Unknown => "unknown",
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster
 //! and admin endpoints, and the mapping from media types to stored content types.
+//!
+//! The types are strict, because nodes also store and exchange them. The command line reads them with
+//! `quorate_cli_io::tolerant`, for which each enum needs a variant `Unknown` or a stand-in.
 
 use std::fmt;
 
@@ -120,6 +123,9 @@ pub enum BackupState {
     Overdue,
     /// The time of the last backup is in the future, so a clock is wrong or has been.
     Misdated,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown,
 }
 
 impl BackupState {
@@ -131,6 +137,7 @@ impl BackupState {
             Self::Failing => "failing",
             Self::Overdue => "overdue",
             Self::Misdated => "misdated",
+            Self::Unknown => "unknown",
         }
     }
 
@@ -268,6 +275,9 @@ pub enum TransferPhase {
     Log,
     /// A group receives the keys of migrating slots.
     Slots,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown,
 }
 
 impl TransferPhase {
@@ -278,6 +288,7 @@ impl TransferPhase {
             Self::Install => "install",
             Self::Log => "log",
             Self::Slots => "slots",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -288,7 +299,7 @@ impl fmt::Display for Transfer {
             [self.done_bytes, self.total_bytes, self.bytes_per_second].map(format_bytes);
         match self.phase {
             TransferPhase::Install => write!(f, "loading the snapshot of {total}")?,
-            TransferPhase::Slots => write!(f, "{done} of {total} at {rate}/s")?,
+            TransferPhase::Slots | TransferPhase::Unknown => write!(f, "{done} of {total} at {rate}/s")?,
             phase => write!(f, "sending the {}: {done} of {total} at {rate}/s", phase.name())?,
         }
         if let Some(seconds) = self.remaining_seconds {
@@ -413,6 +424,9 @@ pub enum NodeState {
     /// Unreachable from the responding node.
     #[default]
     Down,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown,
 }
 
 impl NodeState {
@@ -424,6 +438,7 @@ impl NodeState {
             Self::Drained => "drained",
             Self::Stopping => "stopping",
             Self::Down => "down",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -524,6 +539,9 @@ pub enum Liveness {
     Suspect,
     /// Silent for long, or its connection was refused.
     Down,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown,
 }
 
 /// The liveness of a peer, as one node observes it from their traffic.
@@ -541,7 +559,7 @@ pub struct LivenessView {
 impl NodeView {
     /// Returns whether the node is reachable, regardless of other problems.
     pub fn is_up(&self) -> bool {
-        matches!(self.state, NodeState::Active | NodeState::Drained | NodeState::Stopping)
+        !matches!(self.state, NodeState::Admitted | NodeState::Down)
     }
 
     /// Returns the view of a node for which only its membership record is known.
@@ -604,6 +622,9 @@ pub enum PlacementMode {
     Automatic,
     /// An operator has added or removed a voter. The rebalancer only replaces dead or drained voters.
     Manual,
+    /// A value of another release, as the command line reads it. It cannot be serialized.
+    #[serde(skip_serializing)]
+    Unknown,
 }
 
 /// A summary of one Raft group.

@@ -14,8 +14,10 @@ use quorate_client::{
 };
 use quorate_transport::tls::Dialer;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::error::{Failure, KeyName, Subject, failure_of};
+use crate::tolerant;
 
 /// The title of the failure when no endpoint accepted a connection.
 pub const UNREACHABLE: &str = "No node could be reached";
@@ -86,12 +88,27 @@ pub struct CliResponse {
 }
 
 impl CliResponse {
-    /// Parses the body as JSON.
+    /// Parses the body as JSON. It [tolerates](tolerant) missing fields and unknown enum values.
     ///
     /// # Errors
     /// Fails with exit code 1 if the body is not the JSON of a `T`.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body).map_err(Failure::invalid_response)
+        // The strict reader comes first, because only it keeps the exact text of a stored JSON value.
+        let tolerantly = |_| tolerant::from_value(&serde_json::from_slice(&self.body)?);
+        serde_json::from_slice(&self.body).or_else(tolerantly).map_err(Failure::invalid_response)
+    }
+
+    /// Checks that the body has the fields for which a command must not assume an empty value. A path such
+    /// as `groups.voters` names a field of every element of an array.
+    ///
+    /// # Errors
+    /// Fails with exit code 1 if a field is missing.
+    pub fn require(&self, paths: &[&str]) -> Result<(), Failure> {
+        let body: Value = self.read()?;
+        match paths.iter().find(|path| !has_field(&body, path)) {
+            Some(path) => Err(Failure::invalid_response(format!("missing field `{path}`"))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the JSON array in the response: either the whole body or its field `name`.
@@ -99,9 +116,17 @@ impl CliResponse {
     /// # Errors
     /// Fails with exit code 1 if the body has no such array of `T`.
     pub fn rows<T: DeserializeOwned>(&self, name: &str) -> Result<Vec<T>, Failure> {
-        let mut body: serde_json::Value = self.read()?;
+        let mut body: Value = self.read()?;
         let rows = if body.is_array() { body } else { body[name].take() };
-        serde_json::from_value(rows).map_err(Failure::invalid_response)
+        tolerant::from_value(&rows).map_err(Failure::invalid_response)
+    }
+}
+
+fn has_field(json: &Value, path: &str) -> bool {
+    match (json, path.split_once('.')) {
+        (Value::Array(elements), _) => elements.iter().all(|element| has_field(element, path)),
+        (_, Some((field, rest))) => has_field(&json[field], rest),
+        (_, None) => json.get(path).is_some(),
     }
 }
 

@@ -12,3 +12,4 @@ pub mod output;
 pub mod progress;
 pub mod signals;
 pub mod text_format;
+pub mod tolerant;

@@ -3,15 +3,16 @@
 //! its dead or drained voters.
 
 use hyper::Method;
-use quorate_api::types::GroupView;
-use quorate_cli_io::api_client::CliRequest;
+use quorate_api::types::{GroupSummary, GroupView};
+use quorate_cli_io::api_client::{CliRequest, CliResponse};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
 use quorate_cli_io::output::{confirm, confirm_unless, needs_confirmation};
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, ids};
+use quorate_cli_io::tolerant;
 use quorate_cluster::limits::GROUPS_ADDED_MAX;
 use quorate_primitives::{GroupId, NodeId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::operation;
 use crate::operation::OperationStart;
@@ -157,12 +158,39 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
     let response = session.client.call(CliRequest::get(GROUPS)).await?;
-    session.output.response(&response, || Ok(table(&response.rows("groups")?)))
+    session.output.response(&response, || Ok(table(&read_views(&response)?)))
 }
 
 async fn show(mut session: ApiSession, group: GroupId) -> Result<(), Failure> {
     let response = session.client.call(view_request(group)).await?;
-    session.output.response(&response, || Ok(details(&response.read()?)))
+    session.output.response(&response, || Ok(details(&read_view(&response)?)))
+}
+
+/// Reads the response about one group.
+pub(crate) fn read_view(response: &CliResponse) -> Result<GroupView, Failure> {
+    view_of(&response.read()?).map_err(Failure::invalid_response)
+}
+
+/// Reads the response that lists all groups.
+pub(crate) fn read_views(response: &CliResponse) -> Result<Vec<GroupView>, Failure> {
+    let rows: Vec<Value> = response.rows("groups")?;
+    rows.iter().map(view_of).collect::<Result<_, _>>().map_err(Failure::invalid_response)
+}
+
+/// Reads the parts of a view separately, because the [`tolerant`] reader does not see into a flattened struct.
+fn view_of(json: &Value) -> serde_json::Result<GroupView> {
+    let summary = tolerant::from_value(json)?;
+    let replicas = json.get("replicas").map(tolerant::from_value).transpose()?.unwrap_or_default();
+
+    // The remaining fields are plain values, so it is enough to lay them over an empty view.
+    let summary_fields = json!(GroupSummary { health: Some(Default::default()), ..GroupSummary::default() });
+    let mut rest = json!(GroupView::default());
+    for (field, value) in json.as_object().into_iter().flatten() {
+        if field != "replicas" && summary_fields.get(field).is_none() {
+            rest[field] = value.clone();
+        }
+    }
+    Ok(GroupView { summary, replicas, ..serde_json::from_value(rest)? })
 }
 
 fn view_request(group: GroupId) -> CliRequest {
@@ -176,7 +204,7 @@ async fn remove_voter(
     yes: bool,
 ) -> Result<(), Failure> {
     if needs_confirmation(yes)? {
-        let view: GroupView = session.client.call(view_request(group)).await?.read()?;
+        let view = read_view(&session.client.call(view_request(group)).await?)?;
         let voters = &view.summary.voters;
         let left: Vec<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
 
@@ -195,7 +223,7 @@ async fn remove_voter(
 
 async fn remove(mut session: ApiSession, group: GroupId, yes: bool) -> Result<(), Failure> {
     if needs_confirmation(yes)? {
-        let view: GroupView = session.client.call(view_request(group)).await?.read()?;
+        let view = read_view(&session.client.call(view_request(group)).await?)?;
         let slots = view.summary.slots;
         confirm(&format!(
             "The {slots} slots of group {group} will be migrated to the other groups, and its id will \

@@ -41,6 +41,8 @@ mod redis_databases;
 #[cfg(test)]
 mod reference_docs;
 mod repair;
+#[cfg(test)]
+mod response_tests;
 mod scan;
 mod serve;
 mod slow_log;

@@ -2,7 +2,6 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_api::types::{NamespaceConfig, NamespaceView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
@@ -14,7 +13,8 @@ use quorate_config::namespace::{
 use quorate_config::{ConfigError, units};
 use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_primitives::redact::redact_url;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 const NAMESPACES: &str = "/v1/namespaces";
 
@@ -91,6 +91,65 @@ pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
     }
 }
 
+/// A namespace as the cluster reports it. The response to a change has no usage and no effective policy.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Namespace {
+    name: String,
+    db: u16,
+    settings: Settings,
+    #[serde(default)]
+    eviction: String,
+    #[serde(default)]
+    keys: u64,
+    #[serde(default)]
+    bytes: u64,
+}
+
+/// The settings of a namespace. [`NamespaceSettings`] refuses what it does not know, because the server
+/// validates requests with it.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "Map<String, Value>")]
+struct Settings {
+    known: NamespaceSettings,
+    /// The flag and value of each setting whose name or value this build does not know.
+    unknown: Vec<(String, String)>,
+}
+
+impl TryFrom<Map<String, Value>> for Settings {
+    type Error = serde_json::Error;
+
+    fn try_from(all: Map<String, Value>) -> serde_json::Result<Self> {
+        let is_known =
+            |(name, value): &(String, Value)| NamespaceSettings::deserialize(json!({ name: value })).is_ok();
+        let (known, unknown): (Map<_, _>, Map<_, _>) = all.into_iter().partition(is_known);
+
+        let shown = |value: Value| match value {
+            Value::String(text) => text,
+            // It may contain a URL, which a table shows only in redacted form.
+            Value::Object(_) => "(see --output json)".to_owned(),
+            other => other.to_string(),
+        };
+        let unknown = unknown.into_iter().map(|(name, value)| (name.replace('_', "-"), shown(value)));
+        Ok(Self { known: serde_json::from_value(known.into())?, unknown: unknown.collect() })
+    }
+}
+
+impl Settings {
+    /// Returns the namespace's own eviction policy.
+    fn eviction(&self) -> Option<&str> {
+        let unknown = self.unknown.iter().find(|(flag, _)| flag == "eviction");
+        unknown.map(|(_, policy)| policy.as_str()).or(self.known.eviction.map(EvictionPolicy::name))
+    }
+
+    /// Like [`other_settings`], followed by the unknown settings.
+    fn others(&self) -> Vec<(&str, String)> {
+        let unknown = self.unknown.iter().filter(|(flag, _)| flag != "eviction");
+        let mut all: Vec<(&str, String)> = other_settings(&self.known).collect();
+        all.extend(unknown.map(|(flag, value)| (flag.as_str(), value.clone())));
+        all
+    }
+}
+
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
     let response = session.client.call(CliRequest::get(NAMESPACES)).await?;
     session.output.response(&response, || Ok(table(&response.rows("namespaces")?)))
@@ -127,16 +186,16 @@ async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
 }
 
 /// Formats a namespace with one line for each setting, under the name of its flag.
-fn describe(NamespaceConfig { name, db, settings }: &NamespaceConfig) -> String {
-    let eviction = settings.eviction.map_or("inherited from default", EvictionPolicy::name);
+fn describe(Namespace { name, db, settings, .. }: &Namespace) -> String {
+    let eviction = settings.eviction().unwrap_or("inherited from default");
     let unlimited = || "unlimited".to_owned();
     let quotas = [
         ("eviction", eviction.to_owned()),
-        ("memory-max", settings.memory_max_bytes.map_or_else(unlimited, format_bytes)),
-        ("keys-max", settings.keys_max.map_or_else(unlimited, |keys| keys.to_string())),
+        ("memory-max", settings.known.memory_max_bytes.map_or_else(unlimited, format_bytes)),
+        ("keys-max", settings.known.keys_max.map_or_else(unlimited, |keys| keys.to_string())),
     ];
     let mut lines = vec![format!("namespace {name} is database {db} (Redis: SELECT {db})")];
-    let all = quotas.into_iter().chain(other_settings(settings));
+    let all = quotas.into_iter().chain(settings.others());
     lines.extend(all.map(|(flag, value)| format!("  {flag:<21}  {value}")));
     lines.join("\n")
 }
@@ -204,20 +263,20 @@ fn other_settings(settings: &NamespaceSettings) -> impl Iterator<Item = (&'stati
     all.into_iter().filter_map(|(flag, value)| Some((flag, value?)))
 }
 
-fn table(namespaces: &[NamespaceView]) -> String {
+fn table(namespaces: &[Namespace]) -> String {
     let mut table =
         Table::new(&["NAMESPACE", "DB", "KEYS", "KEYS-MAX", "MEMORY", "MEMORY-MAX", "EVICTION", "SETTINGS"]);
-    for NamespaceView { name, db, settings, eviction, keys, bytes: used_bytes, .. } in namespaces {
+    for Namespace { name, db, settings, eviction, keys, bytes: used_bytes } in namespaces {
         let others: Vec<String> =
-            other_settings(settings).map(|(flag, value)| format!("{flag} {value}")).collect();
+            settings.others().iter().map(|(flag, value)| format!("{flag} {value}")).collect();
         table.row(vec![
             name.clone(),
             db.to_string(),
             keys.to_string(),
-            format_limit(settings.keys_max, |keys| keys.to_string()),
+            format_limit(settings.known.keys_max, |keys| keys.to_string()),
             format_bytes(*used_bytes),
-            format_limit(settings.memory_max_bytes, format_bytes),
-            eviction.to_string(),
+            format_limit(settings.known.memory_max_bytes, format_bytes),
+            eviction.clone(),
             if others.is_empty() { "-".to_owned() } else { others.join(", ") },
         ]);
     }
@@ -236,20 +295,30 @@ mod tests {
 
     #[test]
     fn table_shows_usage_and_quotas() {
-        let settings =
+        let known =
             NamespaceSettings { keys_max: Some(9), default_ttl_ms: Some(3_600_000), ..Default::default() };
-        let shown = NamespaceView {
+        let shown = Namespace {
             name: "default".into(),
             db: 0,
-            settings,
-            eviction: EvictionPolicy::Lru,
+            settings: Settings { known, unknown: Vec::new() },
+            eviction: "lru".into(),
             keys: 5,
             bytes: 2048,
-            expiring: 1,
         };
         let expected = "NAMESPACE  DB  KEYS  KEYS-MAX  MEMORY  MEMORY-MAX  EVICTION  SETTINGS\n\
                         default    0   5     9         2.0K    -           lru       default-ttl 1h\n";
         assert_eq!(table(&[shown]), expected);
+    }
+
+    #[test]
+    fn settings_of_a_newer_release_are_shown() {
+        let settings = json!({ "eviction": "arc", "keys_max": 9, "tier_max": 2 });
+        let json = json!({ "name": "a", "db": 1, "settings": settings, "eviction": "arc" });
+        let shown: Namespace = serde_json::from_value(json).unwrap();
+
+        let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words(describe(&shown)).ends_with("eviction arc memory-max unlimited keys-max 9 tier-max 2"));
+        assert!(words(table(&[shown])).ends_with("arc tier-max 2"));
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_api::health::named;
-use quorate_api::types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
-use quorate_cli_io::api_client::CliRequest;
+use quorate_api::types::{ClusterView, GroupSummary, NodeSpec, NodeState, NodeView};
+use quorate_cli_io::api_client::{CliRequest, CliResponse};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm, needs_confirmation};
@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::operation::OperationStart;
-use crate::{operation, status};
+use crate::{group, operation, status};
 
 const NODES: &str = "/v1/cluster/nodes";
 const POLL: Duration = Duration::from_secs(1);
@@ -106,8 +106,22 @@ pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result
     }
 }
 
+/// Reads the cluster's status for a decision to stop or remove a node. An empty value for one of these fields
+/// would make that look safe.
+pub(crate) fn read_membership(response: &CliResponse) -> Result<ClusterView, Failure> {
+    response.require(&[
+        "replication_factor",
+        "nodes.id",
+        "nodes.peer",
+        "groups.id",
+        "groups.voters",
+        "groups.health.essential",
+    ])?;
+    response.read()
+}
+
 async fn ok_to_stop(mut session: ApiSession, id: NodeId) -> Result<(), Failure> {
-    let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+    let cluster = read_membership(&session.client.call(status::request()).await?)?;
     find(&cluster, id)?;
     let groups = cluster.groups_needing(id);
     if groups.is_empty() {
@@ -128,7 +142,7 @@ async fn scale_down(
     yes: bool,
 ) -> Result<(), Failure> {
     let response = session.client.call(status::request()).await?;
-    let cluster: ClusterView = response.read()?;
+    let cluster = read_membership(&response)?;
     let leaving = leaving_nodes(&cluster.nodes, cluster.replication_factor, keep)?;
     if leaving.is_empty() {
         return session.output.response(&response, || Ok("no node needs to be removed".to_owned()));
@@ -167,7 +181,7 @@ async fn wait_while(
 ) -> Result<(), Failure> {
     let mut wait = session.change_wait();
     loop {
-        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let cluster = read_membership(&session.client.call(status::request()).await?)?;
         let remaining: Vec<NodeId> = ids.iter().copied().filter(|&id| condition(&cluster, id)).collect();
         if remaining.is_empty() {
             return Ok(());
@@ -226,7 +240,7 @@ async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failu
     let mut wait = session.change_wait();
     let progress = Progress::start(session.output.format, "draining", Unit::Replicas);
     loop {
-        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let cluster = read_membership(&session.client.call(status::request()).await?)?;
         let voters = cluster.groups.iter().filter(|group| group.id != 0).flat_map(|group| &group.voters);
         let remaining = voters.filter(|voter| ids.contains(voter)).count();
         if remaining == 0 {
@@ -261,7 +275,7 @@ async fn add(mut session: ApiSession, spec: NodeSpec) -> Result<(), Failure> {
 
 async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
     if needs_confirmation(yes)? {
-        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let cluster = read_membership(&session.client.call(status::request()).await?)?;
         let mut plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
         if !drains {
             plans.push("Without --drain these groups have fewer replicas until other nodes get them.".into());
@@ -275,7 +289,7 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
     let mut ids = ids.to_vec();
     if ids.len() > 1 {
         let own = CliRequest::get("/v1/cluster/groups/0?local=true");
-        let serving_node = session.client.call(own).await?.read::<GroupView>()?.seen_by;
+        let serving_node = group::read_view(&session.client.call(own).await?)?.seen_by;
         ids.sort_by_key(|&id| id == serving_node);
     }
     for (done, id) in ids.iter().enumerate() {

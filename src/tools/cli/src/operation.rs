@@ -13,10 +13,10 @@ use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional};
+use quorate_cli_io::tolerant::Received;
 use quorate_client::Outcome;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
-use serde_json::json;
 use tokio::time::sleep;
 
 const OPERATIONS: &str = "/v1/operations";
@@ -75,24 +75,20 @@ pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) 
     })
 }
 
-fn listed(operations: &[Operation], now_ms: UnixTime) -> String {
+fn listed(operations: &[Received<Operation>], now_ms: UnixTime) -> String {
     let mut table =
         Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "STARTED", "DETAIL", "REASON"]);
-    for operation in operations {
+    for received in operations {
+        let operation = &received.view;
         let started = format!("{} s ago", now_ms.ms_since(operation.started_ms) / 1000);
-        let state = match operation.state {
-            OperationState::Running => "running",
-            OperationState::Done => "done",
-            OperationState::Failed => "failed",
-        };
         let reason = operation.reason.clone().unwrap_or_else(|| "requested".to_owned());
         table.row(vec![
             operation.id.clone(),
-            operation.kind.to_string(),
+            received.name_at("/kind").to_owned(),
             format_optional(operation.group.map(u64::from)),
             format_optional(operation.node),
             format_optional(operation.by),
-            state.to_owned(),
+            received.name_at("/state").to_owned(),
             started,
             operation.detail.clone(),
             reason,
@@ -123,7 +119,7 @@ pub(crate) async fn run_quietly(
     start: OperationStart,
     phase: &'static str,
 ) -> Result<(), Failure> {
-    check(&follow(session, start, phase, PROGRESS_AFTER).await?)
+    check(&follow(session, start, phase, PROGRESS_AFTER).await?.view)
 }
 
 /// Returns a text that changes for as long as an operation makes progress. The wait for the operation times
@@ -165,7 +161,7 @@ async fn follow(
     start: OperationStart,
     phase: &'static str,
     server_wait: Duration,
-) -> Result<Operation, Failure> {
+) -> Result<Received<Operation>, Failure> {
     let OperationStart { method, path, body, about } = start;
     let mut wait = session.change_wait();
     let path = format!("{path}?wait={}ms", session.change_timeout.min(server_wait).as_millis());
@@ -175,9 +171,11 @@ async fn follow(
         request = request.json(&body);
     }
 
-    let mut operation: Operation = session.client.call(request).await?.read()?;
+    let mut received: Received<Operation> = session.client.call(request).await?.read()?;
     let progress = Progress::start(session.output.format, phase, Unit::Slots);
-    while operation.state == OperationState::Running {
+    while received.view.state == OperationState::Running {
+        let operation = &received.view;
+
         // An operation may wait for another operation, such as the addition of a replica to a new group.
         // The progress of all running transfers therefore counts too.
         let (transfers, heartbeats) = if operation.kind == OperationKind::Verify {
@@ -185,7 +183,7 @@ async fn follow(
         } else {
             running_transfers(session).await
         };
-        if !wait.keep_waiting(&(heartbeat(&operation) + &heartbeats)) {
+        if !wait.keep_waiting(&(heartbeat(operation) + &heartbeats)) {
             break;
         }
 
@@ -198,10 +196,10 @@ async fn follow(
         });
 
         sleep(POLL).await;
-        operation = poll_operation(session, &operation.id, &about).await?.read()?;
+        received = poll_operation(session, &operation.id, &about).await?.read()?;
     }
 
-    Ok(operation)
+    Ok(received)
 }
 
 async fn poll_operation(session: &ApiSession, id: &str, about: &Subject) -> Result<CliResponse, Failure> {
@@ -214,9 +212,10 @@ async fn poll_operation(session: &ApiSession, id: &str, about: &Subject) -> Resu
     })
 }
 
-fn report(session: &mut ApiSession, operation: &Operation) -> Result<(), Failure> {
+fn report(session: &mut ApiSession, received: &Received<Operation>) -> Result<(), Failure> {
+    let operation = &received.view;
     if session.output.format == Format::Json || operation.state == OperationState::Done {
-        session.output.result(&format!("{}: {}", operation.kind, operation.detail), &json!(operation))?;
+        session.output.result(&format!("{}: {}", operation.kind, operation.detail), &received.json)?;
     }
     check(operation)
 }

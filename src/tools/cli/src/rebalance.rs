@@ -12,6 +12,7 @@ use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm_unless, warn};
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional, ids, plural};
+use quorate_cli_io::tolerant::Received;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -83,8 +84,8 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
     let response = session.client.call(request).await?;
     session.output.response(&response, || match command {
         RebalanceCommand::Status => {
-            let view: RebalanceView = response.read()?;
-            Ok(format!("Replication factor: {}\n{}", view.replication_factor, render(&view)))
+            let plan: Received<RebalanceView> = response.read()?;
+            Ok(format!("Replication factor: {}\n{}", plan.view.replication_factor, render(&plan)))
         }
         RebalanceCommand::Pause => Ok(state(true).to_owned()),
         RebalanceCommand::Resume => Ok(state(false).to_owned()),
@@ -243,7 +244,8 @@ fn state(paused: bool) -> &'static str {
     }
 }
 
-fn render(view: &RebalanceView) -> String {
+fn render(plan: &Received<RebalanceView>) -> String {
+    let view = &plan.view;
     let mut text = format!("{}\n", state(view.paused));
     if !view.settling.is_empty() {
         text += &format!(
@@ -274,9 +276,9 @@ fn render(view: &RebalanceView) -> String {
     }
 
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
-    for next in &view.next {
+    for (at, next) in view.next.iter().enumerate() {
         table.row(vec![
-            next.kind.to_string(),
+            plan.name_at(&format!("/next/{at}/kind")).to_owned(),
             next.group.to_string(),
             format_optional(next.node),
             next.reason.clone(),
@@ -297,6 +299,7 @@ mod tests {
 
     #[test]
     fn moves_are_shown_with_their_reasons() {
+        let render = |view: &RebalanceView| render(&Received { view: view.clone(), json: json!(view) });
         let mut view = RebalanceView {
             paused: true,
             replication_factor: 3,

@@ -24,7 +24,7 @@ pub(crate) struct SlowLogArgs {
 pub(crate) async fn run(mut session: ApiSession, args: SlowLogArgs) -> Result<(), Failure> {
     let response = session.client.call(CliRequest::get("/v1/cluster/slow")).await?;
     let mut entries: Vec<SlowLogEntry> = response.rows("slow")?;
-    let unreachable: Vec<NodeId> = response.rows("unreachable")?;
+    let unreachable: Vec<NodeId> = response.rows("unreachable").unwrap_or_default();
     for node in &unreachable {
         output::warn(&format!("node {node} did not respond, so its slow operations are missing"));
     }

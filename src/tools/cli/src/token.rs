@@ -75,6 +75,7 @@ async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(),
     let request = CliRequest::new(Method::POST, TOKENS, Subject::Cluster).json(body);
     let response = session.client.call(request).await?;
     session.output.response(&response, || {
+        response.require(&["id", "token"])?;
         let Created { id, token } = response.read()?;
         print_if_terminal(&format!("token {id}: save the following secret, it is not shown again"));
         Ok(token)

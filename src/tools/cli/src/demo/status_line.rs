@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_api::types::{ClusterView, GroupSummary, GroupView};
+use quorate_api::types::{ClusterView, GroupSummary};
 use quorate_cli_io::api_client::{ApiClient, CliRequest};
 use quorate_cli_io::output::{on_terminal, stderr};
 use quorate_cli_io::text_format::plural;
@@ -11,7 +11,7 @@ use quorate_transport::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
-use crate::status;
+use crate::{group, status};
 
 /// The metrics that count the writes a node acknowledged to its HTTP clients.
 const WRITES_METRICS: [&str; 2] = [
@@ -70,7 +70,7 @@ impl StatusLine {
 
     async fn keys(&self) -> Option<u64> {
         let response = self.any.call(CliRequest::get("/v1/cluster/groups")).await.ok()?;
-        let groups: Vec<GroupView> = response.rows("groups").ok()?;
+        let groups = group::read_views(&response).ok()?;
         // Skip the meta group (group 0), whose entries are not user keys.
         groups.iter().filter(|group| group.summary.id != 0).map(|group| group.keys).sum()
     }

@@ -10,7 +10,6 @@ mod settings;
 
 use std::path::PathBuf;
 
-use quorate_api::types::GroupView;
 use quorate_cli_io::api_client::{CliRequest, UNREACHABLE};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
@@ -18,7 +17,7 @@ use quorate_cli_io::output::Format;
 use serde::Serialize;
 
 use crate::operation::OperationStart;
-use crate::{operation, status};
+use crate::{group, operation, status};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
@@ -83,7 +82,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
 async fn check_cluster(session: &ApiSession, has_verified: bool) -> Result<Vec<Finding>, Failure> {
     let view = session.client.call(status::request()).await?.read()?;
     let groups = CliRequest::get("/v1/cluster/groups");
-    let groups: Vec<GroupView> = session.client.call(groups).await?.rows("groups")?;
+    let groups = group::read_views(&session.client.call(groups).await?)?;
     let configured = session.client.call(CliRequest::get("/v1/cluster/config")).await?.read()?;
 
     let mut findings = cluster::examine(&view, &groups, has_verified);

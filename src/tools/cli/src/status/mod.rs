@@ -52,6 +52,11 @@ fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
         HealthState::Degraded => {
             return Ok(Some(format!("the cluster is degraded, but serves all slots: {reasons}")));
         }
+        HealthState::Unknown => {
+            return Ok(Some(
+                "this command line does not know the cluster's health state; see --output json".into(),
+            ));
+        }
         HealthState::Available => return Ok(None),
     };
     Err(Failure::unavailable(title, reasons).suggest_command("doctor"))
@@ -95,8 +100,8 @@ fn render(cluster: &ClusterView) -> String {
         .backups
         .as_ref()
         .map(|status| format!("BACKUPS  {}: {}\n", status.state.name(), status.detail));
-    let tables = nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups);
-    head + &backups.unwrap_or_default() + &tables + &version(cluster)
+    let tables = nodes(&cluster.nodes) + &version(cluster) + "\n" + &groups(&cluster.groups);
+    head + &backups.unwrap_or_default() + &tables
 }
 
 /// Renders the cluster version and the members that hold it back, or nothing if the node reports no version.
@@ -256,8 +261,9 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         let expected = "
 VERSION  cluster version 3
 UPGRADE  node 2 holds back the cluster version: it is not connected
-";
-        assert!(render(&held).ends_with(expected), "{}", render(&held));
+
+GROUP ";
+        assert!(render(&held).contains(expected), "{}", render(&held));
     }
 
     #[test]

@@ -35,22 +35,24 @@ pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
 }
 
 async fn poll_cluster(session: &ApiSession) -> Observation {
-    match session.client.call(request()).await.and_then(|response| response.read::<ClusterView>()) {
-        Ok(seen) => Observation::Cluster(Box::new(seen)),
+    let response = session.client.call(request()).await;
+    match response.and_then(|response| Ok((response.read()?, response.body))) {
+        Ok((seen, body)) => Observation::Cluster(seen, String::from_utf8_lossy(&body).into_owned()),
         Err(failure) => Observation::Unavailable(failure.message()),
     }
 }
 
 /// The result of one poll of the cluster's status.
 enum Observation {
-    Cluster(Box<ClusterView>),
+    /// The view, and the JSON from which it was read.
+    Cluster(Box<ClusterView>, String),
     Unavailable(String),
 }
 
 impl Observation {
     fn render(&self) -> String {
         match self {
-            Self::Cluster(cluster) => render(cluster),
+            Self::Cluster(cluster, _) => render(cluster),
             Self::Unavailable(reason) => format!("UNAVAILABLE  {reason}\n"),
         }
     }
@@ -61,14 +63,12 @@ impl Observation {
         let lines = match (before, self) {
             (Some(Self::Unavailable(_)), Self::Unavailable(_)) => Vec::new(),
             (_, Self::Unavailable(reason)) => vec![format!("unavailable: {reason}")],
-            (Some(Self::Cluster(before)), Self::Cluster(now)) => changes(before, now),
-            (_, Self::Cluster(now)) => vec![summary(now)],
+            (Some(Self::Cluster(before, _)), Self::Cluster(now, _)) => changes(before, now),
+            (_, Self::Cluster(now, _)) => vec![summary(now)],
         };
         match (format, self) {
             (Format::Json, _) if lines.is_empty() => lines,
-            (Format::Json, Self::Cluster(now)) => {
-                vec![serde_json::to_string(now).expect("a view is plain data")]
-            }
+            (Format::Json, Self::Cluster(_, json)) => vec![json.clone()],
             (Format::Json, Self::Unavailable(reason)) => {
                 vec![serde_json::json!({ "unavailable": reason }).to_string()]
             }
@@ -159,7 +159,8 @@ mod tests {
     fn observed(change: impl FnOnce(&mut ClusterView)) -> Observation {
         let mut view = cluster();
         change(&mut view);
-        Observation::Cluster(Box::new(view))
+        let json = serde_json::to_string(&view).unwrap();
+        Observation::Cluster(Box::new(view), json)
     }
 
     fn lines(before: &Observation, now: &Observation) -> Vec<String> {
