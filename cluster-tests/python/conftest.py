@@ -36,7 +36,7 @@ def pytest_addoption(parser):
     )
     add("--modes", type=names, default="standalone,cluster,sentinel", help="packages: %(default)s")
     add("--grow", action="store_true", help="clients: grow and shrink the cluster instead of killing a node")
-    add("--upgrade", type=path, metavar="BINARY", help="clients: upgrade from this binary and back instead")
+    add("--upgrade", type=path, metavar="BINARY", help="clients: upgrade from this binary instead")
     add("--examples", type=int, help="contract: random requests for each operation, from a random seed")
     add("--source", action="store_true", help="console: use the files in src/http/console")
     add("--screenshots", type=path, metavar="DIR", help="console/pictures.py: save the book's screenshots")

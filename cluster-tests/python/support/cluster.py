@@ -125,6 +125,10 @@ class Node(Process):
         """Returns the state of this node's own replica of the group, such as its leader and its log indexes."""
         return self.api("GET", f"/v1/cluster/groups/{group}?local=true")
 
+    def stored_version(self) -> int:
+        """Returns the version of the data directory, which follows the cluster version."""
+        return json.loads((self.data / "node.json").read_text())["format_version"]
+
     def make_leader(self, group):
         # A transfer is refused until the node has caught up with the leader.
         def leads():

@@ -1,4 +1,5 @@
-"""A mixed cluster: three nodes are upgraded one at a time from the binary of --upgrade, and then rolled back.
+"""A mixed cluster: three nodes are upgraded one at a time from the binary of --upgrade. One test holds the cluster
+version back and rolls the nodes back, and another lets the version rise.
 
 Two loads run throughout. The Python HTTP client records a history, which must be linearizable, and none of its calls may
 fail. The workers of command_load.py send all kinds of commands, after which the replicas must be identical.
@@ -7,12 +8,16 @@ A restart applies the log again with the node's other binary, and a snapshot or 
 data with the leader's. Each of them can erase a difference, so the replicas are compared before each.
 """
 
+import argparse
 import asyncio
 import binascii
 import contextlib
 import json
 import re
 import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -20,7 +25,7 @@ from compat.clients.command_load import KEYS, Commands, Worker, connect, execute
 from compat.packages.harness import Origin, Scenario, Target
 from compat.packages.workload import Workload
 from support import ROOT, TARGET
-from support.cluster import Cluster
+from support.cluster import Cluster, Node, Testbed
 from support.prerequisites import server_binary
 from support.processes import run
 
@@ -36,6 +41,26 @@ BACKUP_DATABASE = 10
 ITERATIONS = 5
 # The nodes may be unoptimised, and the two loads use all of their CPU time.
 TIMEOUT_MS = 30_000
+# Parts of the reasons for which a member holds the cluster version back.
+OLDER_BUILD, NOT_CONNECTED, SETTING = "older build", "not connected", "--cluster-version-max"
+
+
+class Versions(NamedTuple):
+    """The cluster version at which each binary starts a new cluster."""
+
+    old: int
+    new: int
+
+
+@pytest.fixture(scope="module")
+def versions(options: argparse.Namespace) -> Versions:
+    def version_of(binary: Path) -> int:
+        with Testbed() as testbed:
+            return Cluster(testbed, size=1, groups=1, binary=binary).start().node(1).stored_version()
+
+    versions = Versions(version_of(options.upgrade), version_of(server_binary()))
+    assert versions.new - versions.old in (0, 1), f"the version may rise only once after the baseline: {versions}"
+    return versions
 
 
 @pytest.fixture(scope="module")
@@ -71,10 +96,13 @@ def comparable(entry):
 class MixedCluster:
     """A cluster whose nodes have the old or the new binary. All methods block."""
 
-    def __init__(self, testbed, old, new, mutant):
+    def __init__(self, testbed, old, new, versions, mutant):
+        self.versions = versions
         self.binaries = {"old": old, "new": new}
         self.mutants = {"old": "", "new": mutant}
-        self.nodes = Cluster(testbed, groups=DATA_GROUPS, binary=old).start().nodes
+        self.cluster = Cluster(testbed, groups=DATA_GROUPS, binary=old).start()
+        # The loads use the founders. `builds` also has the members that join later.
+        self.nodes = list(self.cluster.nodes)
         self.builds = dict.fromkeys(self.nodes, "old")
         self.backups = testbed.directory / "backups"
         self.saved = None
@@ -89,12 +117,77 @@ class MixedCluster:
         """Runs the command line of the node's own binary."""
         return run(node.command[0], "--endpoint", node.url, "--timeout", "60s", *arguments, **options).stdout
 
-    def restart_with(self, node, build):
-        node.stop()
+    def install(self, node: Node, build: str, version_max: int | None = None) -> None:
+        """Stops the node if it runs, and selects the binary and the settings for its next start."""
+        if node.is_running():
+            node.stop()
         node.command[0] = self.binaries[build]
         node.env["QUORATE_MUTANT"] = self.mutants[build]
+
+        # The old binary gets the variable too, as it does when only the image of a Helm release is rolled back.
+        node.env.pop("QUORATE_CLUSTER_VERSION_MAX", None)
+        if version_max:
+            node.env["QUORATE_CLUSTER_VERSION_MAX"] = version_max
+
+    def restart_with(self, node: Node, build: str, version_max: int | None = None) -> None:
+        self.install(node, build, version_max)
         self.builds[node] = build
         node.restart()
+
+    def add_node(self) -> Node:
+        """Returns a node with an empty directory, which has not started yet."""
+        node = self.cluster.add()
+        node.command += ["--rebalance", "no"]
+        return node
+
+    def change_voter(self, action: str, node: Node) -> None:
+        """Adds the node to the voters of group 1, or removes it."""
+        confirmation = ["--yes"] if action == "remove-voter" else []
+        self.cli(self.nodes[0], "group", action, 1, node.id, *confirmation)
+
+    def expect_version(self, version: int, holds: dict[Node, str]) -> None:
+        """Waits until each running new node reports this version, and these holds with a part of their reason."""
+
+        def reports(node: Node) -> bool:
+            view = node.api("GET", "/v1/cluster")
+            assert view["cluster_version"] <= version, f"the version has risen in the cluster {self}: {view}"
+            reasons = {hold["node"]: hold["reason"] for hold in view["version_held_by"]}
+            is_explained = all(reason in reasons.get(member.id, "") for member, reason in holds.items())
+            return view["cluster_version"] == version and is_explained and len(reasons) == len(holds)
+
+        reporters = [node for node, build in self.builds.items() if build == "new" and node.is_running()]
+        expected = {member.id: reason for member, reason in holds.items()}
+        for node in reporters:
+            node.wait_until(f"reports version {version} and the holds {expected}", lambda: reports(node))
+
+        # Every member stores the version before it rises, and none may store it while one holds it back.
+        stored = {node.name: node.stored_version() for node in self.builds}
+        assert set(stored.values()) == {version}, f"at cluster version {version}, the directories have {stored}"
+
+        # `doctor` fails while the builds differ or a node is down, but a hold itself is only a note.
+        status, doctor = self.cli(reporters[0], "status"), self.cli(reporters[0], "doctor", status=None)
+        assert f"cluster version {version}" in status, status
+        for member in holds:
+            note = f"node {member.id} holds back the cluster version"
+            assert note in status, status
+            assert re.search(rf"^ok +versions +{note}", doctor, re.M), doctor
+
+    def expect_directory_to_be_refused(self, node: Node) -> None:
+        """Starts the old binary on the node's directory, and then the new one again."""
+        self.install(node, "old")
+        identity, logged = (node.data / "node.json").read_bytes(), len(node.output())
+
+        assert node.start().wait() != 0
+        assert f"format {self.versions.new}" in node.output()[logged:], node.tail()
+        assert (node.data / "node.json").read_bytes() == identity
+        self.restart_with(node, "new")
+
+    def expect_no_member(self, node: Node) -> None:
+        members = [member["id"] for member in self.nodes[0].api("GET", "/v1/cluster")["nodes"]]
+        assert node.id not in members, f"the old binary has joined:\n{node.tail()}"
+        # The node may exit when it is refused, or keep trying.
+        with contextlib.suppress(ConnectionError):
+            assert node.request("GET", "/readyz")[0] != 200, node.tail()
 
     def lead_all_groups(self, node):
         for group in ALL_GROUPS:
@@ -108,7 +201,10 @@ class MixedCluster:
         result = node.api("GET", "/v1/cluster")["consistency"]
         if result["mismatches"]:
             raise ReplicasDiffer(self, result["mismatches"])
-        assert result["checked_ms"] and not result["incomplete"], f"not all replicas were compared: {result}"
+
+        # Every member has a replica of the meta group. A member that is down during a comparison has no other.
+        excused = set() if all(member.is_running() for member in self.builds) else {0}
+        assert result["checked_ms"] and set(result["incomplete"]) <= excused, f"some replicas were left out: {result}"
 
     def move_slots(self, group):
         node = self.nodes[0]
@@ -211,11 +307,78 @@ class Upgrade(contextlib.AsyncExitStack):
     async def upgrade_and_roll_back(self):
         cluster = self.cluster
         await self.step("took a backup", cluster.back_up)
+        old, new = cluster.versions
         for build in ("new", "old"):
             for node in cluster.nodes:
-                await self.step(f"restarted {node.name}", cluster.restart_with, node, build)
+                await self.step(f"restarted {node.name}", cluster.restart_with, node, build, old)
                 if cluster.nodes_with("old") and cluster.nodes_with("new"):
                     await self.use_both_binaries()
+                elif build == "new" and new > old:
+                    await self.expect_holds(dict.fromkeys(cluster.nodes, SETTING))
+
+    async def expect_holds(self, holds: dict[Node, str]) -> None:
+        await asyncio.to_thread(self.cluster.expect_version, self.cluster.versions.old, holds)
+
+    async def raise_version(self) -> None:
+        await self.step("took a backup", self.cluster.back_up)
+        last = await self.hold_version_in_every_way()
+
+        def release() -> None:
+            self.cluster.restart_with(last, "new")
+            self.cluster.expect_version(self.cluster.versions.new, {})
+
+        await self.step("the version rose", release)
+        await self.use_new_version()
+        await self.refuse_old_binary()
+
+    async def hold_version_in_every_way(self) -> Node:
+        """Upgrades the founders. Returns a member that has joined meanwhile, whose setting holds the version back."""
+        cluster = self.cluster
+        first, second, third = cluster.nodes
+        await self.step(f"restarted {first.name}", cluster.restart_with, first, "new")
+        await self.expect_holds({second: OLDER_BUILD, third: OLDER_BUILD})
+
+        joiner = cluster.add_node()
+        await self.join(joiner)
+        await self.expect_holds({second: OLDER_BUILD, third: OLDER_BUILD})
+
+        # The joiner was last seen with the new binary, but it may return with the old one.
+        await self.step(f"stopped {joiner.name}", joiner.stop)
+        for node in (second, third):
+            await self.step(f"restarted {node.name}", cluster.restart_with, node, "new")
+        await self.expect_holds({joiner: NOT_CONNECTED})
+
+        await self.step(f"rolled {joiner.name} back", cluster.restart_with, joiner, "old")
+        await self.expect_holds({joiner: OLDER_BUILD})
+
+        await self.step(f"{joiner.name} held the version", cluster.restart_with, joiner, "new", cluster.versions.old)
+        await self.expect_holds({joiner: SETTING})
+        return joiner
+
+    async def join(self, node: Node) -> None:
+        """Starts a node with the new binary, and makes it a voter of a data group for one comparison."""
+        await self.step(f"{node.name} joined", self.cluster.restart_with, node, "new")
+        await self.step(f"{node.name} became a voter", self.cluster.change_voter, "add-voter", node)
+        await asyncio.to_thread(self.cluster.change_voter, "remove-voter", node)
+
+    async def use_new_version(self) -> None:
+        cluster = self.cluster
+        first, second, _ = cluster.nodes
+        await self.step("restored the old backup", cluster.restore)
+        await self.step("moved slots", cluster.move_slots, 2)
+        await self.step("sent snapshots", cluster.send_snapshots, first, second)
+
+    async def refuse_old_binary(self) -> None:
+        cluster = self.cluster
+        await self.step("the old binary refused a directory", cluster.expect_directory_to_be_refused, cluster.nodes[2])
+
+        # A node that starts later joins meanwhile, which shows that the old binary has had the time to join.
+        outsider = cluster.add_node()
+        cluster.install(outsider, "old")
+        outsider.start()
+        await self.join(cluster.add_node())
+        await asyncio.to_thread(cluster.expect_no_member, outsider)
+        await asyncio.to_thread(cluster.expect_version, cluster.versions.new, {})
 
     async def use_both_binaries(self):
         cluster = self.cluster
@@ -236,13 +399,21 @@ class Upgrade(contextlib.AsyncExitStack):
         await self.step(f"sent snapshots {direction(other, single)}", cluster.send_snapshots, other, single)
 
 
-def upgrade_under_load(testbed, old, driver, checker, mutant=""):
-    cluster = MixedCluster(testbed, old, server_binary("mutants" if mutant else ""), mutant)
+def upgrade_under_load(
+    steps: Callable[[Upgrade], Awaitable[None]],
+    testbed: Testbed,
+    old: Path,
+    versions: Versions,
+    driver: list[Path],
+    checker: list[Path],
+    mutant: str = "",
+) -> None:
+    cluster = MixedCluster(testbed, old, server_binary("mutants" if mutant else ""), versions, mutant)
 
     async def scenario():
         async with Upgrade(cluster) as upgrade:
             await upgrade.start_loads(driver)
-            await upgrade.upgrade_and_roll_back()
+            await steps(upgrade)
             await upgrade.workload.stop()
             await upgrade.workload.check(checker, testbed.directory)
             print(f"{len(upgrade.workload.history)} operations are linearizable\n{upgrade.workload.report()}")
@@ -252,17 +423,27 @@ def upgrade_under_load(testbed, old, driver, checker, mutant=""):
     asyncio.run(scenario())
 
 
-def test_cluster_is_upgraded_and_rolled_back_under_load(testbed, options, driver, checker):
-    upgrade_under_load(testbed, options.upgrade, driver, checker)
+def test_cluster_is_upgraded_and_rolled_back_under_load(testbed, options, versions, driver, checker):
+    upgrade_under_load(Upgrade.upgrade_and_roll_back, testbed, options.upgrade, versions, driver, checker)
 
 
-def test_change_to_apply_in_one_binary_is_caught(testbed, options, driver, checker):
+def test_version_rises_once_no_member_holds_it_back(
+    testbed: Testbed, options: argparse.Namespace, versions: Versions, driver: list[Path], checker: list[Path]
+) -> None:
+    if versions.new == versions.old:
+        pytest.skip(f"both binaries have version {versions.new}")
+    upgrade_under_load(Upgrade.raise_version, testbed, options.upgrade, versions, driver, checker)
+
+
+def test_change_to_apply_in_one_binary_is_caught(testbed, options, versions, driver, checker):
     """The seeded bug changes only some bytes of strings that are soon overwritten, so only the comparison can find it.
 
     If QUORATE_BIN is set, that binary needs the Cargo feature `mutants`.
     """
     with pytest.raises(ReplicasDiffer) as caught:
-        upgrade_under_load(testbed, options.upgrade, driver, checker, mutant="pad-with-spaces")
+        upgrade_under_load(
+            Upgrade.upgrade_and_roll_back, testbed, options.upgrade, versions, driver, checker, mutant="pad-with-spaces"
+        )
     print(caught.value)
 
     slots = {slot for mismatch in caught.value.mismatches for slot in mismatch["slots"]}
