@@ -12,6 +12,9 @@ mod schedule;
 mod store;
 
 use clap::Parser;
+// Only `benches/` uses it, which `cargo test` does not build, so Cargo would report it as unused.
+#[cfg(test)]
+use divan as _;
 
 use crate::load::arguments::LoadArguments;
 use crate::replay::ReplayArguments;
