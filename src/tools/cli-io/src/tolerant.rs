@@ -18,8 +18,8 @@ use serde::de::{DeserializeOwned, Error as _, IntoDeserializer, Visitor};
 use serde::{Deserialize, Deserializer, forward_to_deserialize_any};
 use serde_json::{Error, Value};
 
-/// The enums that have no variant `unknown`, because the server matches on all of theirs, and the variant that
-/// stands in for it. A command shows the name that it has received, and acts on the stand-in.
+/// The enums that have no variant `unknown`, because the server matches on all of theirs, and the variant
+/// that stands in for it. A command shows the name that it has received, and acts on the stand-in.
 const STAND_INS: [(&str, &str); 4] = [
     // A command keeps waiting until its timeout, and then reports an unknown outcome.
     ("OperationState", "running"),
@@ -80,7 +80,8 @@ impl<'de> IntoDeserializer<'de, Error> for Reader<'de> {
     }
 }
 
-/// Defines methods that read a present value as `serde_json` does, and visit an empty value for a missing one.
+/// Defines methods that read a present value as `serde_json` does, and visit an empty value for a missing
+/// one.
 macro_rules! empty_if_missing {
     ($($($method:ident)+ => $visit:ident($($empty:expr)?);)+) => {
         $(empty_if_missing!(@each $visit ($($empty)?) $($method)+);)+

@@ -177,7 +177,8 @@ pub(crate) fn read_views(response: &CliResponse) -> Result<Vec<GroupView>, Failu
     rows.iter().map(view_of).collect::<Result<_, _>>().map_err(Failure::invalid_response)
 }
 
-/// Reads the parts of a view separately, because the [`tolerant`] reader does not see into a flattened struct.
+/// Reads the parts of a view separately, because the [`tolerant`] reader does not see into a flattened
+/// struct.
 fn view_of(json: &Value) -> serde_json::Result<GroupView> {
     let summary = tolerant::from_value(json)?;
     let replicas = json.get("replicas").map(tolerant::from_value).transpose()?.unwrap_or_default();
