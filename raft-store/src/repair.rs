@@ -15,7 +15,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
 use quorate_snapshots::SnapshotStore;
-use quorate_state::command::{BatchBuilder, Command, Txn};
+use quorate_state::command::{Command, Txn};
 use quorate_wal::SharedLog;
 
 use crate::log_store::from_stored;
@@ -130,18 +130,10 @@ impl CommandAddress {
     pub(crate) fn skip_in(&self, entry: &mut RaftEntry) -> Result<(), DecodeError> {
         let is_target = self.is_in(entry);
         let (true, Payload::Normal(packed)) = (is_target, &mut entry.payload) else { return Ok(()) };
-        let mut packer = BatchBuilder::new();
-        for (position, command) in packed.commands().enumerate() {
-            let command = command?;
-            let is_skipped = position == self.position && is_skippable(self.group, &command);
-            packer.push(&if is_skipped { no_op() } else { command });
+        let command = packed.commands().nth(self.position).transpose()?;
+        if command.is_some_and(|command| is_skippable(self.group, &command)) {
+            *packed = packed.with_command(self.position, &no_op())?;
         }
-
-        // Keep the proposal ids, by which the group recognises commands that it has already executed.
-        for proposal in packed.proposals()? {
-            packer.tag(proposal);
-        }
-        *packed = packer.finish(packed.time_ms(), packed.wall_ms());
         Ok(())
     }
 }

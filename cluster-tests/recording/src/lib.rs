@@ -1,23 +1,18 @@
 //! Recordings, with which a test detects an unannounced change of what nodes exchange, or of what a command
 //! does.
 //!
-//! A *recording* is a text file in the directory `recordings` of a crate. Its first line has the
-//! [`PROTOCOL_VERSION`] of the build that wrote it. Each other line is a *case*: a subject, a name and a
-//! value, separated by tabs. A *subject* is something that a node must know to understand its peer, such as
-//! a kind of command or of message. Its cases are examples of it.
+//! A *recording* is a text file in the directory `recordings` of a crate. Its first line has a version. Each
+//! other line is a *case*: a subject, a name and a value, separated by tabs. A *subject* is something that a
+//! node must know to understand its peer, such as a kind of command or of message. Its cases are examples of
+//! it.
+//!
+//! `NAME.txt` has the cases of version 3, and `NAME.vN.txt` has those that version N adds. The files up to
+//! [`RELEASED_VERSION`] never change, and every build must compute their cases alike.
 //!
 //! A test, whose name ends in `_matches_its_recording`, computes its cases and calls [`Recording::check`].
-//! With `RECORD=1`, that writes the file, but only if the difference is safe for the builds that can share a
-//! cluster with the recorded one:
-//!
-//! | Version of the build | New case | New subject | Changed or removed case |
-//! |---|---|---|---|
-//! | The recorded one | Written | Refused | Refused |
-//! | The next one | Written | Written | Refused |
-//! | A later one, which refuses the recorded build as a peer | Written | Written | Written |
-//!
-//! A missing file is an error, so that deleting it does not bypass these rules. The file of a new test
-//! begins as the line `version 0`.
+//! With `RECORD=1`, that writes the cases which no release has to the file of the next version. A new subject
+//! is refused unless [`PROTOCOL_VERSION`] is that version. A missing `NAME.txt` is an error, so that deleting
+//! it does not bypass these rules. For a new test, it is the line `version 3`.
 
 #![forbid(unsafe_code)]
 
@@ -30,8 +25,11 @@ use std::fs;
 use std::path::PathBuf;
 
 pub use messages::sample;
-use quorate_primitives::version::PROTOCOL_VERSION;
+use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
 pub use serde_json::{Value, json};
+
+/// The version of the latest release.
+pub const RELEASED_VERSION: u16 = 3;
 
 const RULE: &str = "The rule for changes is in CONTRIBUTING.md#changing-a-format.";
 /// The most differences that a failure lists. One change of the state machine can affect every case.
@@ -48,7 +46,7 @@ pub struct Recording {
     cases: Vec<Case>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Case {
     subject: String,
     name: String,
@@ -60,13 +58,6 @@ struct Case {
 enum Mode {
     Compare,
     Record,
-}
-
-/// A case in which the build differs from the file.
-struct Difference {
-    /// By how much the version must rise before the difference may be recorded.
-    versions_needed: u16,
-    description: String,
 }
 
 impl Recording {
@@ -94,54 +85,90 @@ impl Recording {
         assert!(has_case, "{subject} has no recording; add a case for it to this test. {RULE}");
     }
 
-    /// Fails the test if the cases differ from the file. With `RECORD=1`, writes the file if that is allowed.
+    /// Fails the test if the cases differ from the files. With `RECORD=1`, writes those of the next version.
     #[track_caller]
     pub fn check(self) {
         let is_recording = std::env::var_os("RECORD").is_some_and(|value| value == "1");
         let mode = if is_recording { Mode::Record } else { Mode::Compare };
-        if let Err(problem) = self.check_as(PROTOCOL_VERSION, mode) {
+        if let Err(problem) = self.check_as(RELEASED_VERSION, PROTOCOL_VERSION, mode) {
             panic!("{}: {problem}\n{RULE}", self.path.display());
         }
     }
 
-    fn check_as(&self, version: u16, mode: Mode) -> Result<(), String> {
-        let text = fs::read_to_string(&self.path)
-            .map_err(|error| format!("the recording cannot be read ({error}); restore it from Git"))?;
-        let (recorded_version, recorded) = parse(&text).ok_or("the recording is malformed")?;
-        let Some(versions_raised) = version.checked_sub(recorded_version) else {
-            return Err(format!("version {version} is lower than the recorded version {recorded_version}"));
-        };
-
-        let (allowed, refused): (Vec<_>, Vec<_>) = differences(&recorded, &self.cases)
-            .into_iter()
-            .partition(|difference| difference.versions_needed <= versions_raised);
-        if !refused.is_empty() {
-            return Err(format!(
-                "this build has version {version}, and could share a cluster with the recorded build of \
-                 version {recorded_version}, but it differs from that build:{}",
-                list(&refused)
-            ));
+    fn check_as(&self, released_version: u16, build: u16, mode: Mode) -> Result<(), String> {
+        let mut released = Vec::new();
+        for version in ClusterVersion::V3.0..=released_version {
+            released.extend(self.read(version)?);
         }
 
+        let (changed, added) = compare(&released, &self.cases);
+        if !changed.is_empty() {
+            return Err(format!("this build differs from a released version:{}", list(&changed)));
+        }
+
+        let subjects: BTreeSet<_> = released.iter().map(|case| &case.subject).collect();
+        if build <= released_version
+            && let Some(Case { subject, .. }) = added.iter().find(|case| !subjects.contains(&case.subject))
+        {
+            return Err(format!("{subject} is a new subject, which needs version {}", released_version + 1));
+        }
+
+        let next = released_version + 1;
         if mode == Mode::Record {
-            return fs::write(&self.path, self.text(version)).map_err(|error| error.to_string());
+            return self.write(next, &added).map_err(|error| error.to_string());
         }
-        if versions_raised > 0 || !allowed.is_empty() {
+
+        let (mut outdated, unrecorded) = compare(&self.read(next)?, &added);
+        outdated.extend(
+            unrecorded.iter().map(|case| case.describe(&format!("is new\n    present:  {}", case.value))),
+        );
+        if !outdated.is_empty() {
             return Err(format!(
-                "the recording of version {recorded_version} is outdated for this build of version \
-                 {version}; run the test with RECORD=1{}",
-                list(&allowed)
+                "the recording of version {next} is outdated; run .ci/record{}",
+                list(&outdated)
             ));
         }
         Ok(())
     }
 
-    fn text(&self, version: u16) -> String {
+    fn path_of(&self, version: u16) -> PathBuf {
+        if version == ClusterVersion::V3.0 {
+            self.path.clone()
+        } else {
+            self.path.with_extension(format!("v{version}.txt"))
+        }
+    }
+
+    /// Returns the cases that a version has added. A later version that has added none has no file.
+    fn read(&self, version: u16) -> Result<Vec<Case>, String> {
+        let path = self.path_of(version);
+        if path != self.path && !path.exists() {
+            return Ok(Vec::new());
+        }
+
+        let text = fs::read_to_string(&path)
+            .map_err(|error| format!("the recording cannot be read ({error}); restore it from Git"))?;
+        let parsed = parse(&text).filter(|(stated, _)| *stated == version);
+        Ok(parsed.ok_or_else(|| format!("the recording of version {version} is malformed"))?.1)
+    }
+
+    fn write(&self, version: u16, cases: &[Case]) -> std::io::Result<()> {
+        let path = self.path_of(version);
+        if cases.is_empty() {
+            return if path.exists() { fs::remove_file(path) } else { Ok(()) };
+        }
+
         let mut text = format!("version {version}\n");
-        for Case { subject, name, value } in &self.cases {
+        for Case { subject, name, value } in cases {
             text += &format!("{subject}\t{name}\t{value}\n");
         }
-        text
+        fs::write(path, text)
+    }
+}
+
+impl Case {
+    fn describe(&self, what: &str) -> String {
+        format!("{}: the case \"{}\" {what}", self.subject, self.name)
     }
 }
 
@@ -159,34 +186,34 @@ fn parse(text: &str) -> Option<(u16, Vec<Case>)> {
     Some((version, cases))
 }
 
-fn differences(recorded: &[Case], present: &[Case]) -> Vec<Difference> {
-    let known_subjects: BTreeSet<_> = recorded.iter().map(|case| &case.subject).collect();
+/// Describes the recorded cases that have changed or are gone, and returns the present ones that are new.
+fn compare(recorded: &[Case], present: &[Case]) -> (Vec<String>, Vec<Case>) {
     let mut unmatched: BTreeMap<_, _> =
-        recorded.iter().map(|case| ((&case.subject, &case.name), &case.value)).collect();
+        recorded.iter().map(|case| ((&case.subject, &case.name), case)).collect();
 
     let mut differences = Vec::new();
-    for Case { subject, name, value } in present {
-        let (versions_needed, what) = match unmatched.remove(&(subject, name)) {
-            Some(old) if old == value => continue,
-            Some(old) => (2, format!("has changed\n    recorded: {old}")),
-            None if known_subjects.contains(subject) => (0, "is new".to_owned()),
-            None => (1, "has a new subject, which needs a new version".to_owned()),
-        };
-        let description = format!("{subject}: the case \"{name}\" {what}\n    present:  {value}");
-        differences.push(Difference { versions_needed, description });
+    let mut added = Vec::new();
+    for case in present {
+        match unmatched.remove(&(&case.subject, &case.name)) {
+            Some(old) if old.value == case.value => {}
+            Some(old) => differences.push(case.describe(&format!(
+                "has changed\n    recorded: {}\n    present:  {}",
+                old.value, case.value
+            ))),
+            None => added.push(case.clone()),
+        }
     }
 
-    for ((subject, name), old) in unmatched {
-        let description = format!("{subject}: the case \"{name}\" was removed\n    recorded: {old}");
-        differences.push(Difference { versions_needed: 2, description });
+    for old in unmatched.into_values() {
+        differences.push(old.describe(&format!("was removed\n    recorded: {}", old.value)));
     }
-    differences
+    (differences, added)
 }
 
-fn list(differences: &[Difference]) -> String {
+fn list(differences: &[String]) -> String {
     let mut text = String::new();
     for difference in differences.iter().take(DIFFERENCES_LISTED_MAX) {
-        text += &format!("\n  {}", difference.description);
+        text += &format!("\n  {difference}");
     }
     if differences.len() > DIFFERENCES_LISTED_MAX {
         text += &format!("\n  and {} more", differences.len() - DIFFERENCES_LISTED_MAX);

@@ -62,7 +62,7 @@ impl Recording {
 
     /// Does the same as [`Self::binary`] for a message that is sent as JSON. The sample is the recorded text.
     ///
-    /// A field that the build adds to a sample, with a default value, is a subject of its own. The next
+    /// A field that the build adds to a sample, with a default value, is a subject of its own. A new
     /// version may therefore add such a field, which an older node ignores.
     #[track_caller]
     pub fn json<T: Serialize + DeserializeOwned>(&mut self, subject: &str, samples: &[Value]) {
@@ -149,7 +149,10 @@ pub fn sample<T: DeserializeOwned>(value: Value) -> T {
 /// Returns the subject, the name and the sample of each case. The name is the sample's number within its
 /// subject, so a new sample belongs after the others.
 #[track_caller]
-fn cases_of<T: DeserializeOwned>(subject: &str, samples: &[Value]) -> Vec<(String, String, Value)> {
+fn cases_of<T: Serialize + DeserializeOwned>(
+    subject: &str,
+    samples: &[Value],
+) -> Vec<(String, String, Value)> {
     let variants = variants_of::<T>();
     if variants.is_empty() {
         return numbered(subject, samples.to_vec());
@@ -159,7 +162,11 @@ fn cases_of<T: DeserializeOwned>(subject: &str, samples: &[Value]) -> Vec<(Strin
     for &variant in variants {
         let mut own: Vec<Value> =
             samples.iter().filter(|value| value.get(variant).is_some()).cloned().collect();
-        if T::deserialize(Value::from(variant)).is_ok() {
+        if let Ok(unit) = T::deserialize(Value::from(variant)) {
+            // A variant that cannot be serialized is in no message.
+            if serde_json::to_value(unit).is_err() {
+                continue;
+            }
             own.push(variant.into());
         }
         assert!(!own.is_empty(), "{subject} {variant} has no recording; add a sample to this test. {RULE}");

@@ -12,48 +12,68 @@ const NEW_SUBJECT: Cases = &[SAME[0], SAME[1], ("delete", "old key", "03")];
 const CHANGED: Cases = &[SAME[0], ("set", "old key", "ff")];
 const REMOVED: Cases = &[SAME[0]];
 
-/// Checks cases against [`RECORDED`]. The file must change only if it is recorded, and must then match.
-fn check(cases: Cases, version: u16, mode: Mode) -> Result<(), String> {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, RECORDED).unwrap();
-    let mut recording = Recording::new(file.path());
-    for (subject, name, value) in cases {
-        recording.case(subject, name, value);
+/// A directory with the released recording [`RECORDED`], which no check may change.
+struct Files(tempfile::TempDir);
+
+impl Files {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("commands.txt"), RECORDED).unwrap();
+        Self(dir)
     }
 
-    let result = recording.check_as(version, mode);
-    if result.is_ok() && mode == Mode::Record {
-        assert_eq!(recording.check_as(version, Mode::Compare), Ok(()));
-    } else {
-        assert_eq!(fs::read_to_string(&file).unwrap(), RECORDED);
+    fn check(&self, cases: Cases, released: u16, build: u16, mode: Mode) -> Result<(), String> {
+        let mut recording = Recording::new(self.0.path().join("commands.txt"));
+        for (subject, name, value) in cases {
+            recording.case(subject, name, value);
+        }
+
+        let result = recording.check_as(released, build, mode);
+        assert_eq!(fs::read_to_string(&recording.path).unwrap(), RECORDED);
+        result
     }
-    result
 }
 
 #[test]
-fn comparison_fails_for_any_difference_and_for_another_version() {
-    assert_eq!(check(SAME, 3, Mode::Compare), Ok(()));
+fn comparison_fails_for_any_difference() {
+    assert_eq!(Files::new().check(SAME, 3, 4, Mode::Compare), Ok(()));
     for cases in [NEW_CASE, NEW_SUBJECT, CHANGED, REMOVED] {
-        assert!(check(cases, 3, Mode::Compare).is_err(), "{cases:?}");
-    }
-    for version in [2, 4, 5] {
-        assert!(check(SAME, version, Mode::Compare).is_err(), "{version}");
+        assert!(Files::new().check(cases, 3, 4, Mode::Compare).is_err(), "{cases:?}");
     }
 }
 
 #[test]
-fn recorder_writes_a_difference_only_from_the_version_that_makes_it_safe() {
-    for (cases, first_version) in [(SAME, 3), (NEW_CASE, 3), (NEW_SUBJECT, 4), (CHANGED, 5), (REMOVED, 5)] {
-        for version in 2..=6 {
-            let result = check(cases, version, Mode::Record);
-            assert_eq!(result.is_ok(), version >= first_version, "{cases:?} at {version}: {result:?}");
+fn released_case_is_never_recorded_again() {
+    for build in 3..=6 {
+        for cases in [CHANGED, REMOVED] {
+            assert!(Files::new().check(cases, 3, build, Mode::Record).is_err(), "{cases:?} at {build}");
         }
     }
 }
 
 #[test]
+fn new_subject_needs_an_unreleased_version() {
+    assert_eq!(Files::new().check(NEW_CASE, 3, 3, Mode::Record), Ok(()));
+    assert!(Files::new().check(NEW_SUBJECT, 3, 3, Mode::Record).is_err());
+    assert_eq!(Files::new().check(NEW_SUBJECT, 3, 4, Mode::Record), Ok(()));
+}
+
+#[test]
+fn cases_of_a_version_may_change_until_it_is_released() {
+    let files = Files::new();
+    for cases in [NEW_CASE, SAME, NEW_SUBJECT] {
+        assert!(files.check(cases, 3, 4, Mode::Compare).is_err(), "{cases:?}");
+        assert_eq!(files.check(cases, 3, 4, Mode::Record), Ok(()));
+        assert_eq!(files.check(cases, 3, 4, Mode::Compare), Ok(()));
+    }
+
+    assert_eq!(files.check(NEW_SUBJECT, 4, 4, Mode::Compare), Ok(()));
+    assert!(files.check(NEW_CASE, 4, 5, Mode::Record).is_err());
+}
+
+#[test]
 fn failure_names_the_subject_and_shows_both_values() {
-    let problem = check(CHANGED, 3, Mode::Compare).unwrap_err();
+    let problem = Files::new().check(CHANGED, 3, 4, Mode::Compare).unwrap_err();
     assert!(problem.ends_with("set: the case \"old key\" has changed\n    recorded: 02\n    present:  ff"));
 }
 
@@ -61,11 +81,11 @@ fn failure_names_the_subject_and_shows_both_values() {
 fn missing_or_empty_file_is_not_recorded_again() {
     let dir = tempfile::tempdir().unwrap();
     let recording = Recording::new(dir.path().join("deleted.txt"));
-    assert!(recording.check_as(3, Mode::Record).is_err());
+    assert!(recording.check_as(3, 4, Mode::Record).is_err());
     assert!(!recording.path.exists());
 
     fs::write(&recording.path, "").unwrap();
-    assert!(recording.check_as(3, Mode::Record).is_err());
+    assert!(recording.check_as(3, 4, Mode::Record).is_err());
 }
 
 #[test]

@@ -9,6 +9,8 @@ use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::version::ClusterVersion;
+
 /// An error from decoding bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -98,12 +100,24 @@ pub fn put_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
 #[derive(Debug, Clone)]
 pub struct Decoder {
     rest: Bytes,
+    version: ClusterVersion,
 }
 
 impl Decoder {
     /// Creates a decoder that starts at the beginning of `input`.
     pub fn new(input: Bytes) -> Self {
-        Self { rest: input }
+        Self::at_version(input, ClusterVersion::NEWEST)
+    }
+
+    /// Creates a decoder for input in the encodings of `version`.
+    pub fn at_version(input: Bytes, version: ClusterVersion) -> Self {
+        Self { rest: input, version }
+    }
+
+    /// Returns the version whose encodings the input has.
+    #[inline]
+    pub fn version(&self) -> ClusterVersion {
+        self.version
     }
 
     /// Returns the number of unread bytes.

@@ -8,7 +8,7 @@
 //! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
 //! - [`outcome::Outcome`] states whether a failed write may have been applied.
 //! - [`time`] has a type for each of the four clocks.
-//! - [`version::PROTOCOL_VERSION`] decides which builds may form a cluster.
+//! - [`version::ClusterVersion`] selects the formats and the behaviour that all nodes of a cluster use.
 //! - [`redact`] masks the credentials in a URL. Use it before a URL is printed or logged.
 //! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!

@@ -34,7 +34,7 @@ pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unch
 /// The first bytes of a backup. Builds before 0.1.0 used another magic number, so their format versions
 /// cannot be mistaken for those of this magic number.
 const MAGIC: &[u8] = b"QBKP";
-/// The version of the backup format, which follows the magic number.
+/// The version of the backup format, which follows the magic number. Format 1 has the same layout.
 const FORMAT: u8 = 3;
 /// The size of a frame's kind, number, length and checksum.
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
@@ -60,8 +60,8 @@ pub enum BackupError {
     Magic,
     /// The backup has another format version, which this contains.
     #[error(
-        "the backup has format {0}, but this version reads only format {FORMAT}; restore it with the version \
-         that wrote it, and move the keys with `quorate export` and `quorate import`"
+        "the backup has format {0}, but this version reads only formats 1 and {FORMAT}; restore it with the \
+         release that wrote it, or a later one"
     )]
     Format(u8),
     /// The data is corrupt. Contains the offset of the affected frame.
@@ -146,7 +146,7 @@ impl BackupReader {
             }
             match self.buffer.get(MAGIC.len()) {
                 None => return Ok(None),
-                Some(&FORMAT) => self.skip(MAGIC.len() + 1),
+                Some(1 | &FORMAT) => self.skip(MAGIC.len() + 1),
                 Some(&format) => return Err(BackupError::Format(format)),
             }
         }

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 
-use super::{Command, CommandCodec, Rejection, ReplicatedCommand, Reply, TxnId, decode_commands};
+use super::batch::decode_commands_at;
+use super::{Command, CommandCodec, Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::TtlMap;
 
 /// Execute the command that a [staged value](super::Stage) encodes, as if it were at this position of the log
@@ -47,7 +48,7 @@ impl ApplyStaged {
     pub(crate) fn take(&self, map: &mut TtlMap) -> Option<Command> {
         let encoded = self.encoded(map);
         map.staged.remove(self.id);
-        decode_commands(encoded?, 1).ok()?.pop()
+        decode_commands_at(encoded?, 1, map.cluster_version()).ok()?.pop()
     }
 }
 

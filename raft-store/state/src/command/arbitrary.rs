@@ -5,6 +5,7 @@ use bytes::Bytes;
 use proptest::option;
 use proptest::prelude::*;
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
 use super::*;
 use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
@@ -580,7 +581,18 @@ pub(crate) fn lookup() -> impl Strategy<Value = Lookup> {
 
 /// Returns a batch of these commands.
 pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> CommandBatch {
+    packed_at(ClusterVersion::NEWEST, time_ms, wall_ms, commands)
+}
+
+/// Like [`packed`], at any cluster version.
+pub(crate) fn packed_at(
+    version: ClusterVersion,
+    time_ms: u64,
+    wall_ms: u64,
+    commands: &[Command],
+) -> CommandBatch {
     let mut packer = BatchBuilder::new();
+    packer.set_cluster_version(version);
     for command in commands {
         packer.push(command);
     }

@@ -6,7 +6,7 @@
 //! execute some commands. Its *tag* identifies it, so that the group can keep the replies for a node that
 //! loses them.
 //!
-//! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then
+//! Layout: format byte, leader time, wall clock (8 bytes each), command count (4 bytes), then
 //! the commands without padding. If any commands are tagged, the list of proposals follows, and then the
 //! length of that list in bytes (4 bytes). There is no checksum, because WAL frames and peer frames have
 //! their own.
@@ -17,16 +17,16 @@ use bytes::{Buf, Bytes};
 use quorate_primitives::codec::{DecodeError, Decoder, put_u32};
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
 use super::proposal::{proposals, put_proposals};
 use super::{Command, TaggedProposal};
 
-/// The version of the batch layout. Readers reject any other.
-const FORMAT: u8 = 1;
-/// A flag in the version byte: replicas may acknowledge the entry before they sync it.
+/// A flag in the format byte: replicas may acknowledge the entry before they sync it.
 const DEFERS_SYNC: u8 = 0x80;
-/// A flag in the version byte: the batch ends with its proposals.
+/// A flag in the format byte: the batch ends with its proposals.
 const HAS_PROPOSALS: u8 = 0x40;
+const FLAGS: u8 = DEFERS_SYNC | HAS_PROPOSALS;
 const PROPOSALS_LEN_BYTES: usize = 4;
 
 // The byte offsets of the header's fields.
@@ -58,7 +58,7 @@ impl CommandBatch {
         let Some(&format) = bytes.first().filter(|_| bytes.len() >= HEADER_BYTES) else {
             return Err(DecodeError::UnexpectedEnd { need: HEADER_BYTES, have: bytes.len() });
         };
-        if format & !(DEFERS_SYNC | HAS_PROPOSALS) != FORMAT {
+        if ClusterVersion::from_format_byte(format & !FLAGS).is_none() {
             return Err(DecodeError::Unknown { what: "command batch format", value: format.into() });
         }
         let entry = Self(bytes);
@@ -78,6 +78,19 @@ impl CommandBatch {
     /// Returns the encoded form.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
+    }
+
+    /// Returns the cluster version at which the leader proposed the entry.
+    #[inline]
+    pub fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::from_format_byte(self.0[0] & !FLAGS).expect("the header has been validated")
+    }
+
+    /// Marks an encoded batch as one of version 1, unless it has another format byte than that version wrote.
+    pub fn mark_version_1(encoded: &mut [u8]) {
+        if let Some(first) = encoded.first_mut().filter(|first| **first & !FLAGS == 1) {
+            *first = *first & FLAGS | ClusterVersion::V1.format_byte();
+        }
     }
 
     /// Returns whether replicas may acknowledge the entry before they sync it.
@@ -108,10 +121,32 @@ impl CommandBatch {
     /// Decodes the commands one by one. Keys and values share the entry's buffer. The iterator ends after an
     /// error. Bytes after the last command are an error too.
     pub fn commands(&self) -> impl Iterator<Item = Result<Command, DecodeError>> + '_ {
-        Commands {
-            input: Decoder::new(self.0.slice(HEADER_BYTES..self.commands_end())),
-            remaining: self.len(),
+        Commands { input: self.commands_input(), remaining: self.len() }
+    }
+
+    fn commands_input(&self) -> Decoder {
+        Decoder::at_version(self.0.slice(HEADER_BYTES..self.commands_end()), self.cluster_version())
+    }
+
+    /// Returns a copy that has `command` at `position`. All other bytes stay, so the other commands keep the
+    /// encoding of their version.
+    ///
+    /// # Errors
+    ///
+    /// If the commands up to `position` do not decode.
+    pub fn with_command(&self, position: usize, command: &Command) -> Result<Self, DecodeError> {
+        let mut input = self.commands_input();
+        for _ in 0..position {
+            Command::read(&mut input)?;
         }
+        let start = self.commands_end() - input.remaining();
+        Command::read(&mut input)?;
+        let end = self.commands_end() - input.remaining();
+
+        let mut bytes = self.0[..start].to_vec();
+        command.put(&mut bytes);
+        bytes.extend_from_slice(&self.0[end..]);
+        Ok(Self(bytes.into()))
     }
 
     /// Decodes the proposals of the batch, in the order of their commands. Each has a tag and a range of
@@ -189,7 +224,16 @@ fn estimated_len(command: &Command) -> usize {
 ///
 /// If a command is truncated or malformed, or bytes remain after the last command.
 pub fn decode_commands(commands: Bytes, count: usize) -> Result<Vec<Command>, DecodeError> {
-    Commands { input: Decoder::new(commands), remaining: count }.collect()
+    decode_commands_at(commands, count, ClusterVersion::NEWEST)
+}
+
+/// Like [`decode_commands`], for commands that a group at `version` has stored.
+pub(super) fn decode_commands_at(
+    commands: Bytes,
+    count: usize,
+    version: ClusterVersion,
+) -> Result<Vec<Command>, DecodeError> {
+    Commands { input: Decoder::at_version(commands, version), remaining: count }.collect()
 }
 
 /// Builds a command batch.
@@ -200,6 +244,7 @@ pub struct BatchBuilder {
     commands: u32,
     proposals: Vec<TaggedProposal>,
     defers_sync: bool,
+    cluster_version: ClusterVersion,
 }
 
 impl BatchBuilder {
@@ -249,6 +294,11 @@ impl BatchBuilder {
         self.defers_sync = true;
     }
 
+    /// Makes the batch raise its group to `version`. Without this call, it raises no group.
+    pub fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.cluster_version = version;
+    }
+
     /// Returns the number of commands so far.
     pub fn len(&self) -> usize {
         self.commands as usize
@@ -273,8 +323,8 @@ impl BatchBuilder {
     /// Returns the batch, stamped with the leader's time and wall clock, and resets the builder.
     pub fn finish(&mut self, time_ms: GroupTime, wall_ms: UnixTime) -> CommandBatch {
         self.reserve_header();
-        let Self { mut buffer, commands, proposals, defers_sync } = std::mem::take(self);
-        buffer[0] = if defers_sync { FORMAT | DEFERS_SYNC } else { FORMAT };
+        let Self { mut buffer, commands, proposals, defers_sync, cluster_version } = std::mem::take(self);
+        buffer[0] = cluster_version.format_byte() | if defers_sync { DEFERS_SYNC } else { 0 };
         buffer[TIME_OFFSET..WALL_OFFSET].copy_from_slice(&time_ms.as_ms().to_le_bytes());
         buffer[WALL_OFFSET..COUNT_OFFSET].copy_from_slice(&wall_ms.as_ms().to_le_bytes());
         buffer[COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());

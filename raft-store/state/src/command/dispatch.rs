@@ -10,6 +10,7 @@
 use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::version::ClusterVersion;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -180,6 +181,7 @@ macro_rules! commands {
             /// Decodes a command. With `keyed`, only a kind that may be nested is accepted.
             fn read_any(input: &mut Decoder, keyed: bool) -> Result<Self, DecodeError> {
                 match input.u8()? {
+                    tag if let Some(command) = version_1::read_command(tag, input, keyed)? => Ok(command),
                     $(tag if tag == <$kind as ReplicatedCommand>::TAG && (<$kind as ReplicatedCommand>::KEYED || !keyed) => {
                         <$kind as CommandCodec>::read(input).map(Self::$kind)
                     })*
@@ -373,8 +375,10 @@ impl Command {
 
     /// Returns the most keys that the command may create. A log entry removes expired keys in proportion to
     /// this weight, so that commands cannot create keys faster than expired ones are removed.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn weight(&self, version: ClusterVersion) -> usize {
         match self {
+            // Version 1 stored the idempotency record as one more key.
+            Self::Guarded(guarded) if version == ClusterVersion::V1 => guarded.branch.max_branch_len() + 1,
             Self::Branch(branch) | Self::Guarded(Guarded { branch, .. }) => branch.max_branch_len().max(1),
             Self::CopySlots(copy) => copy.keys.len().max(1),
             Self::Import(import) => import.keys.len().max(1),

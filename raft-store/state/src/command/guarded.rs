@@ -9,12 +9,13 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
+use quorate_primitives::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use super::idempotency_record::{ANY_DIGEST, RecordAdmission};
 use super::{
     Access, Branch, Command, CommandCodec, Condition, Fence, IdempotentRequest, LockValue, Rejection,
-    ReplicatedCommand, Reply, Txn, put_reply, reply,
+    ReplicatedCommand, Reply, Txn, put_reply, reply, version_1,
 };
 use crate::map::{KeyLocation, RequestKind, TtlMap};
 
@@ -105,6 +106,10 @@ impl Guarded {
     }
 
     fn kind(&self, map: &TtlMap) -> RequestKind {
+        if map.cluster_version() == ClusterVersion::V1 {
+            return version_1::kind(self, map);
+        }
+
         // A former owner may have the same name as the present one, but not the same fencing token.
         let is_owner = |lock, owner| map.is_lock_owner(lock, owner) && self.check_fence(map).is_ok();
 

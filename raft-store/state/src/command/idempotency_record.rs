@@ -13,11 +13,12 @@ use quorate_primitives::limits::{
     IDEMPOTENCY_RECORD_DIVISOR, IDEMPOTENCY_SMALL_RECORD_BYTES_MAX, VALUE_BYTES_CEILING,
 };
 use quorate_primitives::time::{ClusterTime, GroupTime};
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::reply::decompress_reply;
-use super::{Condition, Rejection, Reply, put_reply, reply};
+use super::{Condition, Rejection, Reply, put_reply, reply, version_1};
 use crate::map::{KeyLocation, RecordPool, RequestKind, TtlMap};
 
 /// The digest of a record that matches every request. A [skipped](super::Guarded::skip) operation has it,
@@ -184,8 +185,11 @@ impl IdempotentRequest {
         }
 
         let owner = self.record_key.namespace();
-        let Some(pool) = map.pool_with_space(owner, kind, &self.terms, 0) else {
-            return Err(map.budget_full(owner, kind, &self.terms));
+        let pool = if map.cluster_version() == ClusterVersion::V1 {
+            version_1::check_budget(self, kind, map).map(|()| RecordPool::Budget)?
+        } else {
+            let pool = map.pool_with_space(owner, kind, &self.terms, 0);
+            pool.ok_or_else(|| map.budget_full(owner, kind, &self.terms))?
         };
 
         if let Some(earlier) = &self.follows
@@ -233,6 +237,10 @@ impl IdempotentRequest {
         result: Reply,
         map: &TtlMap,
     ) -> (Bytes, Reply) {
+        if map.cluster_version() == ClusterVersion::V1 {
+            return version_1::record_of(self, time_ms, result);
+        }
+
         match self.fitting_record(admission, time_ms, &result, map) {
             Some(record) => (record.clone(), Reply::Stored(record)),
             None => {
@@ -247,6 +255,9 @@ impl IdempotentRequest {
         mutant!(SkipDeduplication => return);
         mutant!(UnstoredRefusal => if is_refusal(record) { return });
 
+        if map.cluster_version() == ClusterVersion::V1 {
+            return version_1::store(self, record, map);
+        }
         map.keyspace.put_record(KeyLocation::of(&self.record_key), record, self.terms.ttl_ms);
     }
 

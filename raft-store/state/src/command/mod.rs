@@ -58,6 +58,7 @@ mod txn_decision;
 mod txn_prepare;
 mod value_compression;
 mod verify;
+mod version_1;
 mod work;
 
 pub use append::Append;

@@ -96,6 +96,8 @@ impl TtlMap {
         proposals: &[TaggedProposal],
         observe: impl FnMut(Option<(usize, &Command)>),
     ) -> Vec<Reply> {
+        self.follow_cluster_version(entry.cluster_version());
+
         // The time comes from the entry, and not from a clock, so the same keys expire on every replica.
         self.advance_time(entry);
 

@@ -98,7 +98,8 @@ impl TtlMap {
         let mut budget = EntryBudget::default();
         let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
         let mut retried = Retried::default();
-        let mut weight: usize = commands.iter().map(Command::weight).sum();
+        let version = self.cluster_version();
+        let mut weight: usize = commands.iter().map(|command| command.weight(version)).sum();
 
         let replies = self.apply_each(commands, |map, position, command, at| {
             if refused.contains(&position) {
@@ -107,7 +108,7 @@ impl TtlMap {
 
             // A large command has arrived in chunks, in earlier entries. This entry only refers to it.
             let staged = if let Command::ApplyStaged(apply) = command { apply.take(map) } else { None };
-            weight += staged.as_ref().map_or(0, Command::weight);
+            weight += staged.as_ref().map_or(0, |command| command.weight(version));
             let command = staged.as_ref().unwrap_or(command);
 
             let is_within_budget = budget.admits(command, map);

@@ -19,7 +19,7 @@ pub(crate) fn flush(
     keyspace: &mut Keyspace,
     txns: &mut Transactions,
 ) {
-    txns.flush_locked(namespace, slots);
+    txns.flush_locked(namespace, slots, keyspace);
     let usages = keyspace.slots().tables().map(|(slot, table)| (slot, table.usage()));
     let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
 

@@ -27,6 +27,7 @@ use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX, EX
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
 use super::field_expiry::FieldIndex;
 use super::fill_lease::revoke_fill_lease;
@@ -91,6 +92,8 @@ pub(super) enum Deletion {
 /// The replicated state of a keyspace besides its entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct MapHeader {
+    /// See [`TtlMap::cluster_version`](super::TtlMap::cluster_version).
+    pub(crate) cluster_version: ClusterVersion,
     /// The largest leader time of all applied entries.
     pub(crate) time_ms: GroupTime,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep
@@ -115,6 +118,19 @@ pub(crate) struct MapHeader {
 impl MapHeader {
     pub(crate) fn owning(owned: SlotSet) -> Self {
         Self { owned, ..Self::default() }
+    }
+
+    /// Returns whether a key is stored in `Records`. Version 1 stored idempotency records among the keys.
+    #[inline]
+    pub(crate) fn stores_apart(&self, key: KeyRef<'_>) -> bool {
+        key.is_record() && self.cluster_version != ClusterVersion::V1
+    }
+
+    /// Returns whether version 1 rules, and takes a key for an idempotency record. It also took the internal
+    /// keys of the meta group for such records.
+    #[inline]
+    fn is_record_among_keys(&self, key: KeyRef<'_>) -> bool {
+        key.namespace & IDEMPOTENCY_RECORDS != 0 && self.cluster_version == ClusterVersion::V1
     }
 }
 
@@ -338,7 +354,7 @@ impl Keyspace {
 
     /// Returns the record of a key, even if it has expired.
     pub(super) fn find(&self, at: KeyLocation<'_>) -> Option<FoundRecord<'_>> {
-        let tables = if at.key.is_record() { self.records.tables() } else { &self.slots };
+        let tables = if self.header.stores_apart(at.key) { self.records.tables() } else { &self.slots };
         tables.get(at.slot, at.hash, at.key)
     }
 
@@ -367,6 +383,14 @@ impl Keyspace {
             head.time_ms = time_ms;
             head.wall_ms = wall_ms;
         }
+    }
+
+    pub(super) fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.header.cluster_version = version;
+    }
+
+    fn count_expired(&mut self, at: KeyLocation<'_>) {
+        self.header.expired_total += u64::from(!self.header.is_record_among_keys(at.key));
     }
 
     pub(super) fn next_version(&mut self) -> u64 {
@@ -456,7 +480,7 @@ impl Keyspace {
         created: bool,
     ) {
         self.dirty_keys.mark(at);
-        if at.key.is_record() {
+        if self.header.stores_apart(at.key) {
             self.remove_record(at);
             return self.records.insert(at, stamp, value, &mut self.scratch);
         }
@@ -464,7 +488,7 @@ impl Keyspace {
         self.retire(at, Some(content));
         let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
         if old.is_some() && created {
-            self.header.expired_total += 1;
+            self.count_expired(at);
             self.record_removal_as(at, stamp.version.saturating_sub(1), RemovalCause::Expire);
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
@@ -535,7 +559,7 @@ impl Keyspace {
     pub(super) fn remove(&mut self, at: KeyLocation<'_>) -> bool {
         let KeyLocation { slot, hash, key } = at;
         self.dirty_keys.mark(at);
-        if key.is_record() {
+        if self.header.stores_apart(key) {
             return self.remove_record(at);
         }
 
@@ -551,7 +575,7 @@ impl Keyspace {
     /// Removes a key as expired, without waiting for active expiry to take it from the expiry index.
     pub(super) fn expire(&mut self, at: KeyLocation<'_>) {
         self.remove(at);
-        self.header.expired_total += 1;
+        self.count_expired(at);
         self.record_removal(at, RemovalCause::Expire);
     }
 
@@ -611,6 +635,10 @@ impl Keyspace {
     ///
     /// If the old value is slow to free, this keeps it for [`Self::take_dropped`].
     fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
+        if self.header.is_record_among_keys(at.key) {
+            self.raise_expired_requests(self.expired_requests_until_ms(at));
+        }
+
         // Skip the lookup if the whole slot is too small to contain a large value, as it is for most writes.
         let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
         let found = table.and_then(|table| table.get(at.hash, at.key));
@@ -660,7 +688,7 @@ impl Keyspace {
         self.retire(at, None);
         let old = self.slots.remove(at.slot, at.hash, at.key);
         self.reindex_fields(at, old.and_then(|old| old.field_expiry_time), None);
-        self.header.expired_total += 1;
+        self.count_expired(at);
         self.record_removal(at, RemovalCause::Expire);
     }
 
@@ -729,7 +757,7 @@ impl Keyspace {
         version: u64,
         make_kind: impl FnOnce(Key) -> ChangeKind,
     ) {
-        if self.change_feed.is_enabled() && self.owns(at.slot) {
+        if self.change_feed.is_enabled() && self.owns(at.slot) && !at.key.is_record() {
             let kind = make_kind(self.change_feed.copy_key(at));
             self.record_change(kind, version);
         }
@@ -759,7 +787,7 @@ impl BulkLoad {
     ) {
         let content = &entry.content;
         let value = RecordValue::Borrowed(&entry.value);
-        let is_new_table = keyspace.slots.table(at.slot).is_none() && !at.key.is_record();
+        let is_new_table = keyspace.slots.table(at.slot).is_none() && !keyspace.header.stores_apart(at.key);
         let Some(builder) = self.0.as_mut().filter(|_| is_new_table) else {
             return keyspace.put(at, stamp, content, value, created);
         };

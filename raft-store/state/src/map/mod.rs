@@ -28,6 +28,7 @@ mod apply;
 mod bulk_load;
 mod byte_range;
 mod checkpoint;
+mod cluster_version;
 mod deferred_read;
 mod entry_commands;
 mod eviction;

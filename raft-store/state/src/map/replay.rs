@@ -92,7 +92,8 @@ impl TtlMap {
     /// state that they must check or change.
     fn can_parallelise(&self, decoded: &ReplayEntry) -> bool {
         let has_leases = has_fill_leases(&self.keyspace);
-        if self.txns.has_locked_keys()
+        if decoded.entry.cluster_version() != self.cluster_version()
+            || self.txns.has_locked_keys()
             || !self.keyspace.ttl_policies().is_empty()
             || has_leases
             || self.keyspace.slots().usage().has_field_expiry_times()

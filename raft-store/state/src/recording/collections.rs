@@ -186,23 +186,22 @@ impl Family {
 #[test]
 fn each_collection_operation_matches_its_recording() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/recordings/collections.txt");
-    let mut cases = Cases::new(path, TtlMap::owning_all());
+    let mut recording = Cases::at_each_version(path, |cases| {
+        for (name, family) in [
+            ("hash", HASH),
+            ("list", LIST),
+            ("set", SET),
+            ("sorted set", SORTED_SET),
+            ("lexical set", LEXICAL_SET),
+            ("positions", POSITIONS),
+            ("stream", STREAM),
+        ] {
+            cases.populated = TtlMap::owning_all().freeze();
+            family.populate(cases, name);
+            family.record(cases);
+        }
+    });
 
-    for (name, family) in [
-        ("hash", HASH),
-        ("list", LIST),
-        ("set", SET),
-        ("sorted set", SORTED_SET),
-        ("lexical set", LEXICAL_SET),
-        ("positions", POSITIONS),
-        ("stream", STREAM),
-    ] {
-        cases.populated = TtlMap::owning_all().freeze();
-        family.populate(&mut cases, name);
-        family.record(&mut cases);
-    }
-
-    let mut recording = cases.recording;
     recording.tags("CollectionReply", |input| CollectionReply::decode(input.take(1)?));
     for command in CollectionCommand::all() {
         recording.require(command.name);

@@ -9,6 +9,8 @@
 //! - `state`: the digest of the map, which covers everything that a snapshot stores.
 //! - `later`: the digest a day later, which also depends on the expiry indexes that a snapshot omits.
 //!
+//! Each case is applied at every cluster version from 3 on, because a stored log may have any of them.
+//!
 //! Changing how the map is populated would change every case, so a new case creates further keys itself.
 
 mod collections;
@@ -17,6 +19,7 @@ mod commands;
 use bytes::Bytes;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
 use quorate_recording::{Recording, show};
 
 use crate::collection::{CollectionCall, CollectionCommand, ImplicitArgument};
@@ -35,11 +38,20 @@ const DAY_MS: u64 = 86_400_000;
 struct Cases {
     recording: Recording,
     populated: FrozenMap,
+    /// The cluster version of the entries.
+    version: ClusterVersion,
 }
 
 impl Cases {
-    fn new(path: &str, empty: TtlMap) -> Self {
-        Self { recording: Recording::new(path), populated: empty.freeze() }
+    /// Returns the recording of the cases that `record` adds at each version. It starts from an empty map.
+    fn at_each_version(path: &str, record: impl Fn(&mut Self)) -> Recording {
+        let mut recording = Recording::new(path);
+        for version in (ClusterVersion::V3.0..=PROTOCOL_VERSION).map(ClusterVersion) {
+            let mut cases = Self { recording, populated: TtlMap::new().freeze(), version };
+            record(&mut cases);
+            recording = cases.recording;
+        }
+        recording
     }
 
     /// Applies a command to the map from which all later cases start. That is a case too, so that a failure
@@ -59,7 +71,7 @@ impl Cases {
         let mut replies = Vec::new();
         for (delay_ms, builder) in entries {
             elapsed_ms += delay_ms;
-            let bytes = stamped(builder, elapsed_ms).as_bytes().clone();
+            let bytes = stamped(builder, self.version, elapsed_ms).as_bytes().clone();
             inputs.push(show(&bytes));
 
             let entry = CommandBatch::from_bytes(bytes).unwrap();
@@ -76,7 +88,7 @@ impl Cases {
 
         let state = map.freeze();
         let digest = map.digest();
-        map.apply(&stamped(BatchBuilder::new(), elapsed_ms + DAY_MS)).unwrap();
+        map.apply(&stamped(BatchBuilder::new(), self.version, elapsed_ms + DAY_MS)).unwrap();
 
         let value = format!(
             "entries={} replies={} events={} state={digest:016x} later={:016x}",
@@ -85,7 +97,9 @@ impl Cases {
             show(events.join(" ").as_bytes()),
             map.digest()
         );
-        self.recording.case(subject, name, value);
+        let suffix =
+            if self.version.is_default() { String::new() } else { format!(" at version {}", self.version) };
+        self.recording.case(subject, &format!("{name}{suffix}"), value);
         state
     }
 }
@@ -98,7 +112,8 @@ fn batch(commands: &[Command]) -> BatchBuilder {
     builder
 }
 
-fn stamped(mut builder: BatchBuilder, elapsed_ms: u64) -> CommandBatch {
+fn stamped(mut builder: BatchBuilder, version: ClusterVersion, elapsed_ms: u64) -> CommandBatch {
+    builder.set_cluster_version(version);
     builder.finish(GroupTime::from_ms(START_MS + elapsed_ms), UnixTime::from_ms(START_UNIX_MS + elapsed_ms))
 }
 

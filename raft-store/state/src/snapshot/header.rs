@@ -17,6 +17,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_va
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
 use crate::chunk::detached::DetachedValues;
 use crate::chunk::{ValueAssembler, ValueWriter};
@@ -28,8 +29,13 @@ use crate::map::{
 /// Names the format byte in a decoding error, so that the validator can recognise an unknown format.
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
-/// The snapshot format version, which covers the chunks and the records in them.
-const FORMAT: u8 = 1;
+
+/// Marks the first chunk of a snapshot as one of version 1. Returns `false` and changes nothing if it has
+/// another format byte than that version wrote.
+pub fn mark_version_1(first_chunk: &mut [u8]) -> bool {
+    let format = first_chunk.get_mut(MAGIC.len()).filter(|format| **format == 1);
+    format.map(|format| *format = ClusterVersion::V1.format_byte()).is_some()
+}
 
 /// Everything in a snapshot except the entries.
 #[derive(Debug, Default)]
@@ -142,7 +148,7 @@ fn encode(
     values: usize,
 ) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
-    out.push(FORMAT);
+    out.push(head.cluster_version.format_byte());
     for number in [
         head.time_ms.as_ms(),
         head.wall_ms.as_ms(),
@@ -174,13 +180,14 @@ fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
         return Err(DecodeError::Invalid("snapshot magic"));
     }
     let format = input.u8()?;
-    if format != FORMAT {
+    let Some(cluster_version) = ClusterVersion::from_format_byte(format) else {
         return Err(DecodeError::Unknown { what: FORMAT_NAME, value: format.into() });
-    }
+    };
     let [time_ms, wall_ms, version, expired_total, epoch, keys] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
     let mut head = MapHeader {
+        cluster_version,
         time_ms: GroupTime::from_ms(time_ms),
         wall_ms: UnixTime::from_ms(wall_ms),
         version,

@@ -1,12 +1,12 @@
 //! The snapshot codec: serialises a frozen map into a sequence of size-limited chunks, and back.
 //!
 //! A frozen map is a copy-on-write clone of a group's state. The codec does not store or send chunks; the
-//! snapshot store adds compression and checksums. The first chunk is the header: group time, wall clock,
-//! version counter, owned slots, counts, and the versions of removed keys. The transactions, staged values
-//! (large values that are still arriving) and sessions (unacknowledged replies) follow, if there are any, and
-//! then the large values among them. The other chunks contain the entries as consecutive records with their
-//! values, ordered by slot, hash and key. A slot's idempotency records follow its other entries. The same map
-//! produces the same bytes on every replica.
+//! snapshot store adds compression and checksums. The first chunk is the header: cluster version, group time,
+//! wall clock, version counter, owned slots, counts, and the versions of removed keys. The transactions,
+//! staged values (large values that are still arriving) and sessions (unacknowledged replies) follow, if
+//! there are any, and then the large values among them. The other chunks contain the entries as consecutive
+//! records with their values, ordered by slot, hash and key. A slot's idempotency records follow its other
+//! entries. The same map produces the same bytes on every replica.
 //!
 //! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. If a
 //! value is larger than the writer's `value_chunk_bytes`, its record ends the chunk, and the value follows
@@ -34,6 +34,7 @@ mod slot_builder;
 mod tests;
 mod validator;
 
+pub use header::mark_version_1;
 pub use reader::{read, read_all};
 pub use validator::{InvalidSnapshot, SnapshotValidator};
 

@@ -49,7 +49,7 @@ impl RecordSequence {
         let slot = slot_of(record.key.user_key);
         let hash = hash_of(record.key);
         let stamp = record.stamp;
-        let is_idempotency_record = record.key.is_record();
+        let is_idempotency_record = header.head.stores_apart(record.key);
         let sort_key =
             Some(RecordPosition { slot, is_idempotency_record, hash, namespace: record.key.namespace });
         let rules = [
@@ -262,7 +262,7 @@ impl<'a> SlotRangeLoader<'a> {
     /// Adds the next chunk. Returns whether it has entries beyond this loader's slot range.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
         let pushed = self.records.push(self.header, chunk, |slot, hash, record, value| {
-            if record.key.is_record() {
+            if self.header.head.stores_apart(record.key) {
                 return self.idempotency_records.push(slot, hash, record, value);
             }
             self.slots.push(slot, hash, record, value);

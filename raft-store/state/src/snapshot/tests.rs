@@ -7,10 +7,12 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_primitives::slot::slot_of;
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
 use super::*;
 use crate::chunk::tests::collection_of;
 use crate::collection::CollectionKind;
+use crate::command::arbitrary::packed_at;
 use crate::command::arbitrary::{cases, packed};
 use crate::command::*;
 use crate::map::{Lookup, TtlMap};
@@ -66,18 +68,24 @@ fn an_empty_map_is_one_header() {
 /// Snapshots outlive the binary that wrote them, so any change to these bytes needs a new format version.
 #[test]
 fn the_bytes_of_a_snapshot_are_fixed() {
+    assert_bytes_at(ClusterVersion::V3, 1);
+    assert_bytes_at(ClusterVersion(4), 4);
+}
+
+fn assert_bytes_at(version: ClusterVersion, format: u8) {
     let other = || Key::new(7, b"k").unwrap();
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
-    let mut map = map_of(&[set("k", vec![b'v'])]);
+    let mut map = TtlMap::owning_all();
+    map.apply(&packed_at(version, 100, 7_000, &[set("k", vec![b'v'])])).unwrap();
 
     // The header's remaining fields are empty or zero in this map, which takes 12 zero bytes.
-    assert_eq!(chunks(&map), [[header(1, 1), vec![0; 12]].concat(), entry()]);
-    map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
+    assert_eq!(chunks(&map), [[header(format, 1), vec![0; 12]].concat(), entry()]);
+    map.apply(&packed_at(version, 100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
     assert_eq!(
         chunks(&map),
-        [[header(1, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0\0\0\0\0\0".to_vec()].concat(), entry()]
+        [[header(format, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0\0\0\0\0\0".to_vec()].concat(), entry()]
     );
 }
 
@@ -111,7 +119,7 @@ fn entry() -> Vec<u8> {
 
 #[test]
 fn unknown_format_is_refused_by_name() {
-    for format in [0, 2] {
+    for format in [0, 3] {
         let refused = read(&[[header(format, 1), vec![0; 7]].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
     }
@@ -214,7 +222,7 @@ fn entries_inconsistent_with_the_header_are_rejected() {
 #[test]
 fn another_format_is_refused() {
     let mut header = chunks(&TtlMap::new());
-    for format in [2, 12] {
+    for format in [3, 12] {
         // The format version follows the four bytes of `QMAP`.
         header[0][4] = format;
         let refused = read(&header).unwrap_err();

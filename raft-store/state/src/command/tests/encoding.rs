@@ -97,7 +97,7 @@ fn malformed_header_or_batch_is_rejected() {
     };
 
     // Byte 0 is the format version, the number of commands begins at byte 17, and the header has 21 bytes.
-    assert!(matches!(changed(0, 2), Err(DecodeError::Unknown { .. })));
+    assert!(matches!(changed(0, 3), Err(DecodeError::Unknown { .. })));
     assert_eq!(changed(17, 200), Err(DecodeError::Invalid("number of commands")));
     assert!(CommandBatch::from_bytes(good.as_bytes().slice(..20)).is_err());
 

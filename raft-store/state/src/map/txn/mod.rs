@@ -454,10 +454,16 @@ impl Transactions {
     }
 
     /// Records a flush for locked keys. They are hidden from now on, and removed once they are unlocked.
-    pub(super) fn flush_locked(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
+    pub(super) fn flush_locked(
+        &mut self,
+        namespace: Option<NamespaceId>,
+        slots: &SlotSet,
+        keyspace: &Keyspace,
+    ) {
         let is_flushed = |key: &Key| {
+            let is_spared = keyspace.header().stores_apart(key.into());
             slots.contains(key.slot())
-                && namespace.map_or(!has_records(key.namespace()), |namespace| namespace == key.namespace())
+                && namespace.map_or(!is_spared, |namespace| namespace == key.namespace())
         };
         if !self.prepared().any(|txn| txn.keys.iter().any(|locked| is_flushed(&locked.key))) {
             return;
@@ -470,6 +476,23 @@ impl Transactions {
         let locked = txns.locks.values_mut().flatten().filter(|(key, _)| is_flushed(key));
         for holder in locked.flat_map(|(_, holders)| holders) {
             holder.lock.is_hidden = true;
+        }
+    }
+
+    /// Takes the idempotency records out of all prepared transactions, which then commit without them.
+    pub(super) fn drop_prepared_records(&mut self, keyspace: &mut Keyspace) {
+        let Some(txns) = self.shared.as_mut().map(Arc::make_mut) else { return };
+
+        for id in txns.prepared.keys().copied().collect::<Vec<_>>() {
+            let (mut txn, unlocked) = txns.unlock(id).expect("the transaction is prepared");
+            for key in &unlocked {
+                keyspace.resume_expiry(key);
+            }
+
+            txn.keys.retain(|locked| !has_records(locked.key.namespace()));
+            for key in txns.lock(id, txn) {
+                keyspace.suspend_expiry(&key);
+            }
         }
     }
 

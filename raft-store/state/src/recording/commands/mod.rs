@@ -167,16 +167,16 @@ fn populate(cases: &mut Cases) {
 
 #[test]
 fn each_command_matches_its_recording() {
-    let mut cases =
-        Cases::new(concat!(env!("CARGO_MANIFEST_DIR"), "/recordings/commands.txt"), TtlMap::new());
-    populate(&mut cases);
-    values::record(&mut cases);
-    transactions::record(&mut cases);
-    cache::record(&mut cases);
-    transfers::record(&mut cases);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/recordings/commands.txt");
+    let mut recording = Cases::at_each_version(path, |cases| {
+        populate(cases);
+        values::record(cases);
+        transactions::record(cases);
+        cache::record(cases);
+        transfers::record(cases);
+    });
 
     // An older replica cannot decode a new variant of an enum inside a command or a reply either.
-    let mut recording = cases.recording;
     recording.variants::<Aggregate>("Aggregate");
     recording.variants::<BitOperator>("BitOperator");
     recording.variants::<CollectionKind>("CollectionKind");
