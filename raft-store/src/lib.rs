@@ -9,7 +9,7 @@
 //!   [`ApplyObserver`], and keeps snapshots in the snapshot store (`quorate-snapshots`).
 //!
 //! [`messages`] encodes Raft's messages, and [`repair`] identifies a command or key that an operator must
-//! remove.
+//! remove. [`version_1`] marks the data of the first release.
 //!
 //! This crate opens no socket and never reads a clock. openraft's API is not stable yet, so the storage
 //! crates do not depend on it.
@@ -34,6 +34,7 @@ pub mod repair;
 mod runtime;
 mod state_machine;
 pub mod types;
+pub mod version_1;
 
 pub use log_store::{GroupLog, PublishedState, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]

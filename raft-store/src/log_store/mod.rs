@@ -35,7 +35,7 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 
 /// The kinds of entry, as the WAL stores them: without a payload, with commands, and with a membership.
 const BLANK: u8 = 0;
-const NORMAL: u8 = 1;
+pub(crate) const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 /// The log of one group. Clones are readers of the same log.

@@ -88,17 +88,22 @@ pub(crate) fn begin(buffer: &mut Vec<u8>) {
 pub(crate) fn seal(buffer: &mut Vec<u8>, segment_id: SegmentId, batch: u64) -> io::Result<()> {
     let length = u32::try_from(buffer.len() - BATCH_HEADER_BYTES)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "log batch exceeds 4 GiB"))?;
-    let records = crc32fast::hash(&buffer[BATCH_HEADER_BYTES..]);
     buffer[..4].copy_from_slice(&BATCH_MAGIC);
     buffer[8..16].copy_from_slice(&segment_id.salt.to_le_bytes());
     buffer[16..24].copy_from_slice(&segment_id.segment.to_le_bytes());
     buffer[24..32].copy_from_slice(&batch.to_le_bytes());
     buffer[32..36].copy_from_slice(&length.to_le_bytes());
-    buffer[36..40].copy_from_slice(&records.to_le_bytes());
-    let head = crc32fast::hash(&buffer[8..BATCH_HEADER_BYTES]);
-    buffer[4..8].copy_from_slice(&head.to_le_bytes());
+    write_checksums(buffer);
     buffer.resize(buffer.len().next_multiple_of(ALIGN), 0);
     Ok(())
+}
+
+/// Computes both checksums of a batch without padding, whose header is otherwise complete.
+pub(crate) fn write_checksums(batch: &mut [u8]) {
+    let records = crc32fast::hash(&batch[BATCH_HEADER_BYTES..]);
+    batch[36..40].copy_from_slice(&records.to_le_bytes());
+    let head = crc32fast::hash(&batch[8..BATCH_HEADER_BYTES]);
+    batch[4..8].copy_from_slice(&head.to_le_bytes());
 }
 
 /// Marks a batch as written before the previous batch was synced. Call it after `seal`, which sets the

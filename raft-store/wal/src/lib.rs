@@ -43,6 +43,7 @@ mod compaction;
 mod deferred_sync;
 mod disk;
 mod disk_full;
+mod edit;
 mod end_record;
 mod entry_positions;
 mod error;
@@ -73,6 +74,7 @@ pub mod testing;
 mod tests;
 
 pub use disk::{Disk, DiskFile, FsDisk};
+pub use edit::edit_entries;
 pub use error::WalError;
 pub use log::{LogBounds, SharedLog};
 #[cfg(any(test, feature = "simulation"))]

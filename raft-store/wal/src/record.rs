@@ -144,8 +144,7 @@ impl LogBatch {
         out.push(entry.kind);
         put_u32(out, len(entry.payload.len())?);
         out.extend_from_slice(&entry.payload);
-        let crc = crc32fast::hash(&out[start + CRC_FROM..]);
-        out[start + 1..start + CRC_FROM].copy_from_slice(&crc.to_le_bytes());
+        write_entry_checksum(&mut out[start..]);
         self.effects.push(Effect::Entry { group, id: entry.id, at });
         Ok(())
     }
@@ -183,6 +182,22 @@ impl LogBatch {
 
         self.effects.push(effect);
     }
+}
+
+fn write_entry_checksum(record: &mut [u8]) {
+    let crc = crc32fast::hash(&record[CRC_FROM..]);
+    record[1..CRC_FROM].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// Passes the kind and the payload in an entry's record to `edit`. Returns whether the record has changed.
+pub(crate) fn edit_entry(record: &mut [u8], edit: impl Fn(u8, &mut [u8])) -> bool {
+    let before = record.first_chunk::<CRC_FROM>().copied();
+    let (head, payload) = record.split_at_mut(ENTRY_OVERHEAD);
+
+    // The kind precedes the four bytes of the payload's length.
+    edit(head[ENTRY_OVERHEAD - 5], payload);
+    write_entry_checksum(record);
+    record.first_chunk().copied() != before
 }
 
 fn too_large() -> io::Error {

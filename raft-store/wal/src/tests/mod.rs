@@ -9,6 +9,7 @@ mod deferred_sync;
 mod disk_full;
 mod disk_full_wakeup;
 mod disk_usage;
+mod edit;
 mod format_stability;
 mod harness;
 mod lost_end;
