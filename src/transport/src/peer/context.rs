@@ -4,11 +4,12 @@
 //! link. A peer without a working direct link is reached through a *relay*, a third node.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_primitives::NodeId;
+use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::random;
 use quorate_runtime::task_supervision::{TaskMonitor, poll_only_when_woken};
 use tokio::runtime::Handle;
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Lane;
+use super::handshake::{HandshakeError, check_version};
 use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
@@ -43,6 +45,8 @@ pub(super) struct TransportContext {
     /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
     pub(super) incompatible_peers: IncompatiblePeers,
+    /// The oldest protocol version with which this node communicates.
+    pub(super) oldest_version: AtomicU16,
     pub(super) moves: MoveCounts,
     /// Coordinates the replacement of connections after a change of certificates.
     pub(super) renewals: Renewals,
@@ -71,6 +75,7 @@ impl TransportContext {
             status: StatusExchange::new(node, random::bits64(), heartbeat),
             quarantine: Quarantine::default(),
             incompatible_peers: IncompatiblePeers::default(),
+            oldest_version: AtomicU16::new(ClusterVersion::PREVIOUS.0),
             moves: MoveCounts::default(),
             renewals: Renewals::default(),
             liveness_runtime: OnceLock::new(),
@@ -104,6 +109,11 @@ impl TransportContext {
     /// link. It is short, so that a restarted peer is found directly before it is found through a relay.
     pub(super) fn probe_backoff(&self) -> Duration {
         (self.heartbeat * 3 / 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
+    }
+
+    /// Refuses a peer whose build this node must not communicate with.
+    pub(super) fn check_version(&self, theirs: u16) -> Result<(), HandshakeError> {
+        check_version(theirs, self.oldest_version.load(Ordering::Acquire))
     }
 
     /// Returns the cluster id of this node, or 0 if it has none yet.

@@ -227,6 +227,10 @@ async fn greet(
         other => return Err(CloseReason::Unexpected(other).into()),
     };
 
+    // An older build accepts this node's hello, so the dialling end must refuse it.
+    if context.check_version(welcome.version).is_err() {
+        return Err(DialError::Incompatible(Incompatibility::Version(welcome.version)));
+    }
     welcome.accept(hello, context.cluster())?;
 
     // The quarantine lists the nodes that have run in two processes at once, which are refused for good.
@@ -237,6 +241,18 @@ async fn greet(
         context.moves.check(welcome.node, welcome.moves)?;
     }
     Ok(welcome)
+}
+
+/// Returns the protocol version of the node at `addr`, if that is why the two cannot communicate.
+pub(super) async fn incompatible_version(
+    context: &TransportContext,
+    addr: &str,
+    hello: Hello,
+) -> Option<u16> {
+    match introduce(context, &FirstHop::direct(addr), FrameKind::Hello, hello).await {
+        Err(DialError::Incompatible(Incompatibility::Version(theirs))) => Some(theirs),
+        _ => None,
+    }
 }
 
 /// Makes one call over a separate connection, and closes it afterwards.

@@ -5,16 +5,15 @@
 //! ```text
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64 | process u64
 //!          | moves u64
-//! welcome  node u64 | cluster u128 | process u64 | moves u64
+//! welcome  node u64 | cluster u128 | process u64 | moves u64 | version u16
 //! ```
 //! Cluster 0 means "not in a cluster yet". `expected` is the node that the dialling end wants to reach, and
 //! 0 means "any node at this address". `process` is the sender's process number. Magic and version come first
-//! and are checked first, so that later versions may change the rest.
-
-use std::ops::RangeInclusive;
+//! and are checked first, so that later versions may change the rest. Version 3 sends no version in its
+//! welcome, and ignores that of others.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use quorate_primitives::version::PROTOCOL_VERSION;
+use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
 use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
@@ -22,7 +21,8 @@ use super::context::TransportContext;
 
 /// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
 const MAGIC: [u8; 8] = *b"QRPEER\r\n";
-const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
+/// The next build can run at this build's version.
+const NEWEST_SUPPORTED: u16 = PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,8 +30,8 @@ pub(super) enum HandshakeError {
     #[error("not a Quorate peer")]
     Magic,
     /// [`version_in_refusal`] parses this text, also that of other builds, so it must not change.
-    #[error("protocol version {theirs} is not supported; this node supports {SUPPORTED_VERSIONS:?}")]
-    Version { theirs: u16 },
+    #[error("protocol version {theirs} is not supported; this node supports {oldest}..={NEWEST_SUPPORTED}")]
+    Version { theirs: u16, oldest: u16 },
     #[error("cluster id mismatch: got {theirs:032x}, but this node belongs to {ours:032x}")]
     Cluster { theirs: u128, ours: u128 },
     #[error("the address belongs to node {is}, not node {expected}")]
@@ -57,11 +57,20 @@ impl From<TryGetError> for HandshakeError {
     }
 }
 
-/// Returns the protocol version of a peer that has refused this node for its version. That is the middle of
-/// the range in the text of [`HandshakeError::Version`].
+/// Returns the protocol version of a peer that has refused this node for its version. The range in the text
+/// of [`HandshakeError::Version`] ends with the one after it.
 pub(super) fn version_in_refusal(reason: &str) -> Option<u16> {
     let (_, newest_supported) = reason.strip_prefix("protocol version ")?.rsplit_once("..=")?;
     newest_supported.parse::<u16>().ok()?.checked_sub(1)
+}
+
+/// Refuses a peer whose build is older than `oldest`, or too new.
+pub(super) fn check_version(theirs: u16, oldest: u16) -> Result<(), HandshakeError> {
+    if (oldest..=NEWEST_SUPPORTED).contains(&theirs) {
+        Ok(())
+    } else {
+        Err(HandshakeError::Version { theirs, oldest })
+    }
 }
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
@@ -124,9 +133,7 @@ impl Hello {
             return Err(HandshakeError::Magic);
         }
         let version = body.try_get_u16_le()?;
-        if !SUPPORTED_VERSIONS.contains(&version) {
-            return Err(HandshakeError::Version { theirs: version });
-        }
+        check_version(version, ClusterVersion::PREVIOUS.0)?;
 
         let lane = match body.try_get_u8()? {
             0 => Lane::Control,
@@ -165,6 +172,8 @@ pub(super) struct Welcome {
     pub(super) process: u64,
     /// The sender's [move count](super::newcomer::MoveCounts).
     pub(super) moves: u64,
+    /// The sender's protocol version.
+    pub(super) version: u16,
 }
 
 impl Welcome {
@@ -174,6 +183,9 @@ impl Welcome {
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
         out.put_u64_le(self.moves);
+        if self.version > ClusterVersion::V3.0 {
+            out.put_u16_le(self.version);
+        }
         out.freeze()
     }
 
@@ -183,6 +195,7 @@ impl Welcome {
             cluster: body.try_get_u128_le()?,
             process: body.try_get_u64_le()?,
             moves: body.try_get_u64_le()?,
+            version: if body.is_empty() { ClusterVersion::V3.0 } else { body.try_get_u16_le()? },
         })
     }
 
@@ -212,7 +225,8 @@ mod tests {
     #[test]
     fn hello_and_welcome_round_trip_and_reject_truncation() {
         assert_eq!(Hello::from_bytes(HELLO.to_bytes()), Ok(HELLO));
-        let welcome = Welcome { node: 1, cluster: u128::MAX, process: 6, moves: 2 };
+        let welcome =
+            Welcome { node: 1, cluster: u128::MAX, process: 6, moves: 2, version: PROTOCOL_VERSION };
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
         for cut in 0..HELLO.to_bytes().len() {
             assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
@@ -224,11 +238,11 @@ mod tests {
         let before = PROTOCOL_VERSION - 1;
         let after = PROTOCOL_VERSION + 1;
         for (theirs, expected) in [
-            (before - 1, Err(HandshakeError::Version { theirs: before - 1 })),
+            (before - 1, Err(HandshakeError::Version { theirs: before - 1, oldest: before })),
             (before, Ok(Hello { version: before, ..HELLO })),
             (PROTOCOL_VERSION, Ok(HELLO)),
             (after, Ok(Hello { version: after, ..HELLO })),
-            (after + 1, Err(HandshakeError::Version { theirs: after + 1 })),
+            (after + 1, Err(HandshakeError::Version { theirs: after + 1, oldest: before })),
         ] {
             let mut wire = HELLO.to_bytes().to_vec();
 
@@ -256,7 +270,7 @@ mod tests {
         assert_eq!(hello.to_bytes(), wire);
         assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
 
-        let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2 };
+        let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2, version: 3 };
         let wire =
             [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes(), &2_u64.to_le_bytes()]
                 .concat();
@@ -266,7 +280,7 @@ mod tests {
 
     #[test]
     fn refusal_reveals_the_version_of_its_sender() {
-        let ours = HandshakeError::Version { theirs: 99 }.to_string();
+        let ours = HandshakeError::Version { theirs: 99, oldest: PROTOCOL_VERSION }.to_string();
         assert_eq!(version_in_refusal(&ours), Some(PROTOCOL_VERSION));
 
         let of_version_1 = "protocol version 3 is not supported; this node supports 0..=2";
@@ -293,7 +307,10 @@ mod tests {
 
         // Only the magic number and the version remain.
         wire.truncate(10);
-        assert_eq!(Hello::from_bytes(wire.clone().into()), Err(HandshakeError::Version { theirs }));
+        assert_eq!(
+            Hello::from_bytes(wire.clone().into()),
+            Err(HandshakeError::Version { theirs, oldest: PROTOCOL_VERSION - 1 })
+        );
         wire[0] = b'q';
         assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Magic));
     }
@@ -304,13 +321,17 @@ mod tests {
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
         assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());
-        assert!(Welcome { node: 1, cluster: 78, process: 6, moves: 2 }.accept(&HELLO, 77).is_err());
+        assert!(
+            Welcome { node: 1, cluster: 78, process: 6, moves: 2, version: 3 }.accept(&HELLO, 77).is_err()
+        );
     }
 
     #[test]
     fn the_node_must_be_the_one_expected_if_any() {
         assert_eq!(HELLO.accept(2, 77), Err(HandshakeError::Node { is: 2, expected: 1 }));
         assert!(Hello { expected: 0, ..HELLO }.accept(2, 77).is_ok());
-        assert!(Welcome { node: 2, cluster: 77, process: 6, moves: 2 }.accept(&HELLO, 77).is_err());
+        assert!(
+            Welcome { node: 2, cluster: 77, process: 6, moves: 2, version: 3 }.accept(&HELLO, 77).is_err()
+        );
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_primitives::NodeId;
+use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -305,6 +306,7 @@ async fn respond_to_hello(
         cluster: context.cluster(),
         process: context.status.process,
         moves: context.moves.of(context.node),
+        version: PROTOCOL_VERSION,
     };
     let checked = check_hello(shared, frame, welcome).await;
 
@@ -335,6 +337,7 @@ async fn check_hello(
     welcome: Welcome,
 ) -> Result<(Hello, ConnectionPurpose), HandshakeError> {
     let hello = Hello::from_bytes(frame.body)?;
+    shared.context.check_version(hello.version)?;
     hello.accept(welcome.node, welcome.cluster)?;
     let is_member = shared.context.is_same_cluster(hello.cluster);
     if is_member && shared.context.quarantine.contains(hello.node) {

@@ -12,8 +12,8 @@ use quorate_primitives::version::PROTOCOL_VERSION;
 pub enum Incompatibility {
     /// The peer has this protocol version.
     #[error(
-        "it has protocol version {0}, but this node has version {PROTOCOL_VERSION}, and only neighbouring \
-         versions can communicate"
+        "it has protocol version {0}, but this node has version {PROTOCOL_VERSION}; upgrade the older of \
+         the two"
     )]
     Version(u16),
     /// One of the two nodes does not trust the CA of the other's certificate.

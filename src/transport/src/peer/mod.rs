@@ -68,10 +68,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_primitives::NodeId;
+use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -231,6 +233,19 @@ impl Transport {
     /// Processes of that node with a lower count are refused from now on, unless they were admitted before.
     pub fn raise_move_count(&self, node: NodeId, moves: u64) {
         self.shared.context.moves.raise(node, moves);
+    }
+
+    /// Refuses new connections with the builds before `version`, in both directions.
+    pub fn refuse_builds_before(&self, version: ClusterVersion) {
+        self.shared.context.oldest_version.fetch_max(version.0, Ordering::AcqRel);
+    }
+
+    /// Returns the protocol version of the node at `addr`, if it responds within `timeout` and one of the two
+    /// refuses the other's build.
+    pub async fn incompatible_version_at(&self, addr: &str, timeout: Duration) -> Option<u16> {
+        let context = &self.shared.context;
+        let refused = dial::incompatible_version(context, addr, Hello::new(context, Lane::Control, 0));
+        tokio::time::timeout(timeout, refused).await.ok()?
     }
 
     /// Refuses these nodes from now on, in addition to those that the transport detects or learns of.

@@ -40,9 +40,11 @@ fn handshakes(recording: &mut Recording) {
         assert_eq!(Hello::from_bytes(hello.to_bytes()), Ok(hello));
     }
 
-    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2 };
-    recording.case("Welcome frame", "body", show(&welcome.to_bytes()));
-    assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
+    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2, version: 3 };
+    for (name, welcome) in [("body", welcome), ("body with a version", Welcome { version: 4, ..welcome })] {
+        recording.case("Welcome frame", name, show(&welcome.to_bytes()));
+        assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
+    }
 
     let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, moves: 2, is_serving: true };
     recording.case("Identity frame", "body", show(&identity.to_bytes()));

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_primitives::version::ClusterVersion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::super::CallError;
 use super::super::frame::{FrameKind, PeerFrame};
+use super::super::handshake::Hello;
 use super::super::options::Tuning;
 use super::harness::*;
 
@@ -102,6 +104,30 @@ async fn bad_magic_and_version_are_refused_with_the_reason() {
         assert!(String::from_utf8_lossy(&response.body).contains(reason));
         assert_eq!(raw.read().await, None);
     }
+}
+
+#[tokio::test]
+async fn hello_of_the_previous_build_is_accepted_until_the_first_step_of_the_rise() {
+    let two = start(2, echo()).await;
+    let older = Hello { version: ClusterVersion::PREVIOUS.0, ..HELLO };
+    assert_eq!(Raw::hello(&two, older).await.1.kind, FrameKind::Welcome);
+
+    two.refuse_builds_before(ClusterVersion::NEWEST);
+    two.refuse_builds_before(ClusterVersion::PREVIOUS);
+    assert_eq!(Raw::hello(&two, older).await.1.kind, FrameKind::Refuse);
+    assert_eq!(Raw::hello(&two, HELLO).await.1.kind, FrameKind::Welcome);
+}
+
+#[tokio::test]
+async fn welcome_of_the_previous_build_is_refused_after_the_first_step_of_the_rise() {
+    let one = start(1, echo()).await;
+    one.refuse_builds_before(ClusterVersion::NEWEST);
+
+    let listener = TcpListener::bind(any_port()).await.unwrap();
+    one.set_peer(2, &listener.local_addr().unwrap().to_string());
+    let older = ClusterVersion::PREVIOUS.0;
+    let (result, _raw) = tokio::join!(call(&one, 2, "x"), Raw::welcome_as_build(&listener, 2, 7, older));
+    refused(result, &format!("it has protocol version {older}"));
 }
 
 #[tokio::test]

@@ -134,12 +134,22 @@ impl Raw {
 
     /// Accepts a connection and welcomes it as `node`.
     pub(super) async fn welcome(listener: &TcpListener, node: u64, cluster: u128) -> Self {
+        Self::welcome_as_build(listener, node, cluster, PROTOCOL_VERSION).await
+    }
+
+    /// Like [`Self::welcome`], as a build of `version` that accepts every hello.
+    pub(super) async fn welcome_as_build(
+        listener: &TcpListener,
+        node: u64,
+        cluster: u128,
+        version: u16,
+    ) -> Self {
         let (stream, _) = listener.accept().await.unwrap();
         let mut raw = Self { stream, reader: FrameReader::default() };
         assert_eq!(raw.read().await.unwrap().kind, FrameKind::Hello);
         raw.write(PeerFrame::control(
             FrameKind::Welcome,
-            Welcome { node, cluster, process: HELLO.process, moves: 0 }.to_bytes(),
+            Welcome { node, cluster, process: HELLO.process, moves: 0, version }.to_bytes(),
         ))
         .await;
         raw
