@@ -463,6 +463,10 @@ pub struct NodeView {
     /// The version of the node's protocol towards other nodes. For an unreachable node, it is known only if
     /// it is the reason why the responding node is refused.
     pub protocol_version: Option<u16>,
+    /// The version above which the node keeps the cluster version from rising. Absent unless that is lower
+    /// than its protocol version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version_max: Option<u16>,
     /// The number of groups that the node leads.
     pub leads: Option<u32>,
     /// The number of replicas on the node.

@@ -10,6 +10,7 @@ use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
 use quorate_primitives::time::UnixTime;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::{Position, SlotSpan};
 use quorate_transport::peer::Lane;
@@ -174,6 +175,11 @@ pub(crate) enum AdminRequest {
     /// Notifies the node that it was removed from a group. It verifies this before stopping its replica.
     Retire {
         group: GroupId,
+    },
+    /// Makes the node durably refuse older builds, as the first step of a rise of the cluster version. It is
+    /// sent only to nodes that have reported a build of that version.
+    RefuseBuildsBefore {
+        version: ClusterVersion,
     },
 }
 

@@ -295,6 +295,9 @@ impl ControlPlane {
                 let excludes = self.storage.replica(group)?.members().excludes(node).await;
                 json_response(&excludes.map_err(|error| change_error(group, error))?)
             }
+            AdminRequest::RefuseBuildsBefore { version } => {
+                json_response(&crate::cluster_version::refuse_builds_before(&self.storage, version)?)
+            }
             AdminRequest::Retire { group } => {
                 self.replica_gc.retire(group).await;
                 json_response(&())

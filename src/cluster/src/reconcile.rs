@@ -64,6 +64,7 @@ impl Reconciler {
     async fn reconcile_once(&self, failures: &Failures) {
         self.replica_gc.clear_after_power_loss().await;
 
+        self.raise_groups(failures).await;
         let metadata = self.metadata.get();
         if let Some(metadata) = &metadata {
             self.addresses.learn_addresses(metadata);
@@ -94,6 +95,19 @@ impl Reconciler {
         }
 
         self.replica_gc.retire_leftovers().await;
+    }
+
+    /// Raises the groups that this node leads to the cluster version. Any entry does that, but an idle group
+    /// has none.
+    async fn raise_groups(&self, failures: &Failures) {
+        let version = self.storage.cluster_version();
+        let outdated = |group: &Arc<Group>| group.leads() && group.map().read().cluster_version() < version;
+        let groups = self.storage.replicas.all().into_iter().filter(outdated);
+        join_all(groups.map(async |group| {
+            let what = format!("raising group {} to the cluster version", group.id());
+            failures.attempt(what, group.propose(Batch::tick())).await;
+        }))
+        .await;
     }
 
     /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide

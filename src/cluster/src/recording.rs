@@ -73,6 +73,13 @@ fn namespace_epochs() -> Value {
     json!({"latest": 3, "changed": {"7": 2}, "deleted": {"8": 3}})
 }
 
+/// Returns a sample of version 3, and a copy that names version 4 in `field`.
+fn and_at_version_4(sample: Value, field: &str) -> [Value; 2] {
+    let mut newer = sample.clone();
+    newer[field] = 4.into();
+    [sample, newer]
+}
+
 fn bootstrap(recording: &mut Recording) {
     let applicant = json!({
         "spec": {"id": 1, "http": "a:1", "peer": "a:2", "zone": "z", "resp": "a:3", "resp_cluster": "a:4"},
@@ -83,9 +90,15 @@ fn bootstrap(recording: &mut Recording) {
         json!({"OtherName": "name"}),
         json!({"Refused": "why"}),
     ];
-    recording.json::<Applicant>("PROBE and JOIN request", std::slice::from_ref(&applicant));
+    recording.json::<Applicant>(
+        "PROBE and JOIN request",
+        &and_at_version_4(applicant.clone(), "cluster_version_max"),
+    );
     recording.json::<ProbeResponse>("PROBE response", &responses);
-    recording.json::<JoinResponse>("JOIN response", &[json!({"cluster_id": "id", "peers": [[2, "a:2"]]})]);
+    recording.json::<JoinResponse>(
+        "JOIN response",
+        &and_at_version_4(json!({"cluster_id": "id", "peers": [[2, "a:2"]]}), "cluster_version"),
+    );
 
     let plan = json!({
         "cluster_id": "id", "coordinator": 1, "initial_nodes": {"1": node_record()}, "groups": 2,
@@ -95,7 +108,7 @@ fn bootstrap(recording: &mut Recording) {
         "BOOTSTRAP_PREPARE request",
         &[json!({"coordinator": applicant, "store": "t"})],
     );
-    recording.json::<BootstrapPlan>("BOOTSTRAP_COMMIT request", &[plan]);
+    recording.json::<BootstrapPlan>("BOOTSTRAP_COMMIT request", &and_at_version_4(plan, "cluster_version"));
     recording
         .json::<Objection>("BOOTSTRAP_PREPARE and BOOTSTRAP_COMMIT response", &[Value::Null, json!("why")]);
 }
@@ -131,6 +144,7 @@ fn admin_requests(recording: &mut Recording) {
             json!({"Snapshot": {"group": 1, "timeout_ms": 3}}),
             json!({"Excludes": {"group": 1, "node": 2}}),
             json!({"Retire": {"group": 1}}),
+            json!({"RefuseBuildsBefore": {"version": 4}}),
         ],
     );
 
@@ -153,7 +167,7 @@ fn responses_about_nodes(recording: &mut Recording) {
         "certificate_expires_ms": 18, "certificate_problems": ["what"], "duplicate_addresses": ["b:2"],
         "seen": {"state": "suspect", "reason": "why", "for_ms": 19}, "protocol_version": 20
     });
-    recording.json::<NodeView>("ADMIN response to Node", &[view]);
+    recording.json::<NodeView>("ADMIN response to Node", &and_at_version_4(view, "cluster_version_max"));
 
     // Nodes also publish this report in the transport's statuses, in the binary encoding.
     let report = [json!({
@@ -234,7 +248,7 @@ fn responses_about_groups(recording: &mut Recording) {
     });
     let digests = json!({"index": 1, "digests": {"header": 2, "slots": [3]}});
     let followers = json!({"index": 1, "count": 2, "in_majority": 3});
-    recording.json::<OpenState>("ADMIN response to OpenState", &[open]);
+    recording.json::<OpenState>("ADMIN response to OpenState", &and_at_version_4(open, "cluster_version"));
     recording.json::<Option<ReplicaDigests>>("ADMIN response to Digests", &[digests]);
     recording.json::<FollowerReport>("ADMIN response to Followers", &[followers]);
 
@@ -287,7 +301,7 @@ fn metadata(recording: &mut Recording) {
         "backups": backups, "sentinel_master": 13, "sentinel_epoch": 14, "config": {"timeout": "1s"},
         "consistency": consistency, "operations": [operation()]
     });
-    recording.json::<ClusterMetadata>("cluster metadata", &[metadata]);
+    recording.json::<ClusterMetadata>("cluster metadata", &and_at_version_4(metadata, "cluster_version"));
 }
 
 #[test]

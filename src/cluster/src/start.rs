@@ -9,7 +9,8 @@ use futures_util::FutureExt as _;
 use quorate_api::types::NodeSpec;
 use quorate_config::Config;
 use quorate_group::{
-    AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, SnapshotThrottle, settings, watch_leader_progress,
+    AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, KnownVersion, SnapshotThrottle, settings,
+    watch_leader_progress,
 };
 use quorate_node::Node;
 use quorate_node::UserSettings;
@@ -30,6 +31,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use crate::cluster_node::ClusterNode;
+use crate::cluster_version::VersionRise;
 use crate::control_plane::ControlPlane;
 use crate::limits::FAILED_START_CLOSE_TIMEOUT;
 use crate::membership::own_address::{announced, check_certificate, describe_process};
@@ -39,7 +41,7 @@ use crate::recovery::finish::finish_recovery;
 use crate::recovery::lost_wal::{boot_id, open_log};
 use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
-use crate::{configured, lease_record};
+use crate::{configured, conversion, lease_record};
 
 /// The resources that a node needs to start, besides its configuration.
 pub(crate) struct Opened {
@@ -68,7 +70,13 @@ impl ClusterNode {
     ) -> anyhow::Result<Self> {
         let lock = DirectoryLock::acquire(&config.data_dir)?;
         let generation = Generation::check(&config.data_dir)?;
-        let identity = IdentityFile::open(&config.data_dir, config.id)?;
+        let net = security.peers().map_or(Net::Tcp, Net::Tls);
+        let mut identity = IdentityFile::open(&config.data_dir, config.id)?;
+        if identity.identity.needs_conversion() {
+            progress.at(StartPhase::Conversion);
+            identity = Box::pin(conversion::convert(&config, net.clone(), identity)).await?;
+        }
+
         anyhow::ensure!(
             identity.identity.recovery.as_ref().is_none_or(|recovery| recovery.is_applied),
             "`quorate repair --recover` was interrupted in {}; run the same command again",
@@ -83,7 +91,6 @@ impl ClusterNode {
             "this node belongs to a cluster with others, but --peer is none; set --peer (QUORATE_PEER)"
         );
 
-        let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let node = config.id;
         let listen = config.peer;
         let heartbeat_interval = Duration::from_millis(config.heartbeat);
@@ -163,6 +170,7 @@ impl ClusterNode {
             read_rounds: Arc::default(),
             key_stats: Arc::default(),
             changes: Arc::new(ChangeNotifier::new(&plan)),
+            cluster_version: KnownVersion::new(identity.identity.cluster_version),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),
         };
         let me = NodeSpec {
@@ -177,7 +185,8 @@ impl ClusterNode {
         };
         transport.set_own_address(describe_process(&me.peer, transport.local_addr()));
 
-        // Refuse the nodes that are known to have run in two processes at once.
+        // Refuse older builds, and the nodes that are known to have run in two processes at once.
+        transport.refuse_builds_before(identity.identity.format_version);
         transport.quarantine(identity.identity.duplicated.clone());
 
         let checks = async {
@@ -257,6 +266,12 @@ impl ControlPlane {
             self.metadata.clone().follow(learn_users, move |metadata| settings.apply(&metadata.config));
         self.spawn("cluster metadata", follow);
         self.spawn("replica reconciliation", self.reconciler.clone().run());
+        let rise = VersionRise {
+            storage: storage.clone(),
+            metadata: self.metadata.clone(),
+            admin: self.admin.clone(),
+        };
+        self.spawn("cluster version", rise.run());
         self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
@@ -324,7 +339,7 @@ pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
     }
 }
 
-fn snapshot_limits(config: &Config) -> SnapshotLimits {
+pub(crate) fn snapshot_limits(config: &Config) -> SnapshotLimits {
     let memory = config.memory_plan();
     let reserved_bytes = config.disk_plan().snapshot_reserve_bytes;
     SnapshotLimits {

@@ -14,6 +14,8 @@ use crate::limits::START_REPORT_INTERVAL;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartPhase {
     Begin,
+    /// A data directory of an earlier release is being converted.
+    Conversion,
     /// The node is reading its log. Contains the bytes read so far and the total.
     Log(u64, u64),
     Snapshots,
@@ -25,6 +27,7 @@ impl fmt::Display for StartPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begin => write!(f, "beginning"),
+            Self::Conversion => write!(f, "converting the data directory"),
             Self::Log(done, total) => write!(f, "log: {} of {} MiB", done >> 20, total.div_ceil(1 << 20)),
             Self::Snapshots => write!(f, "snapshots: opening the store"),
             Self::Groups(done, total) => write!(f, "groups: {done} of {total} loaded"),

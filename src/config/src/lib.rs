@@ -30,6 +30,7 @@ use std::path::PathBuf;
 
 pub use error::ConfigError;
 use quorate_primitives::NodeId;
+use quorate_primitives::version::ClusterVersion;
 pub use read_consistency::{Consistency, ParseConsistencyError};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
@@ -182,6 +183,8 @@ pub struct Config {
     pub dbfilename: Option<PathBuf>,
     /// How long a node may be down before its replicas are replaced on other nodes, in ms.
     pub replace_after: u64,
+    /// The version above which this node keeps its cluster from rising.
+    pub cluster_version_max: ClusterVersion,
     /// The memory limit for this node's maps and log, in bytes. Above it, writes fail with `quota-exceeded`.
     pub memory_max: u64,
     /// Limit for the buffers of all clients, in bytes. 0 derives it from `memory_max`.
@@ -289,6 +292,7 @@ impl Default for Config {
                 .to_vec(),
             dbfilename: None,
             replace_after: 300_000,
+            cluster_version_max: ClusterVersion::NEWEST,
             memory_max: 4 << 30,
             client_memory_max: 0,
             idempotency_memory: None,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use quorate_primitives::limits::{GROUPS_MAX, REPLICAS_MAX, VALUE_BYTES_CEILING};
+use quorate_primitives::version::ClusterVersion;
 
 use super::Config;
 use super::units::{format_duration, format_size};
@@ -100,6 +101,17 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
         errors,
         (1..=RESP_CONNECTIONS_MAX).contains(&connections),
         format!("--resp-connections is {connections}, but must be from 1 to {RESP_CONNECTIONS_MAX}"),
+    );
+
+    let (version_max, lowest) = (config.cluster_version_max, ClusterVersion::PREVIOUS);
+    require(
+        errors,
+        (lowest..=ClusterVersion::NEWEST).contains(&version_max),
+        format!(
+            "--cluster-version-max is {version_max}, but this build runs only at {lowest} or {}; choose one of \
+             them, or remove the setting",
+            ClusterVersion::NEWEST
+        ),
     );
 }
 

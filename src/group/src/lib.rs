@@ -25,6 +25,7 @@
 
 mod apply_observer;
 mod catch_up;
+mod cluster_version;
 mod commit_demand;
 mod compaction;
 mod digests;
@@ -87,6 +88,7 @@ use tokio::task::AbortHandle;
 use crate::leadership::Leadership;
 use crate::leadership::recovery::Recovery;
 
+pub use cluster_version::KnownVersion;
 pub use compaction::ReplicaSnapshots;
 pub use digests::ReplicaDigests;
 pub use eviction::{FrequencyChunk, FullQuota, HotKeys, MemoryShare, QuotaRefusal, ReadReport};
@@ -160,6 +162,8 @@ pub struct GroupDeps {
     pub changes: Arc<ChangeNotifier>,
     /// Signals that the vote, the role or the membership of a replica has changed.
     pub roles: tokio::sync::watch::Sender<()>,
+    /// The cluster version that leaders give their entries.
+    pub cluster_version: KnownVersion,
     /// The repairs that an operator recorded while the node was stopped.
     pub manual_repairs: Arc<ManualRepairs>,
 }

@@ -10,6 +10,7 @@ use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::ClusterTime;
+use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::{ImportInvalidations, TxnId};
 use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 
@@ -19,6 +20,7 @@ use crate::Group;
 pub struct MigrationSource {
     replica: Arc<Group>,
     slots: SlotSet,
+    cluster_version: ClusterVersion,
 }
 
 /// The slots that the source group has released, and the state that migrates with them.
@@ -47,8 +49,12 @@ impl MigrationSource {
         let mut map = replica.map().write();
         let slots = map.migration_source().first_slots(slots, bytes);
         map.dirty_keys().track(Some(slots.clone()));
-        drop(map);
-        Self { replica: replica.clone(), slots }
+        Self { replica: replica.clone(), slots, cluster_version: map.cluster_version() }
+    }
+
+    /// Returns the group's cluster version when the migration began. All copied keys are of that version.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
     }
 
     /// Returns the slots that are being migrated.
@@ -80,10 +86,12 @@ impl MigrationSource {
         self.replica.map().read().migration_source().copy_keys(keys)
     }
 
-    /// Returns the slots that this transaction releases. The replica must have applied it.
+    /// Returns the slots that this transaction releases. The replica must have applied it. Returns `None`
+    /// if the group's cluster version has risen since the migration began.
     pub fn released_by(&self, id: TxnId) -> Option<ReleasedSlots> {
         let map = self.replica.map().read();
-        let slots = map.txns().released_slots(id)?;
+        let slots =
+            map.txns().released_slots(id).filter(|_| map.cluster_version() == self.cluster_version)?;
         let removed = map.migration_source().tombstone_versions(&slots);
         let invalidated = map.invalidations().in_slots(&slots);
         let expired_requests_until_ms = map.expired_requests_until_ms();

@@ -175,8 +175,7 @@ impl Group {
         let promised = deps.lease_terms.promised;
         let inbound =
             Arc::new(Inbound::new(leadership.clone(), promised, vote_hold_off, election.clone(), pre_votes));
-        let batcher =
-            Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
+        let batcher = Batcher::spawn(leadership.clone(), deps);
         let tick = ticker::tick(leadership.clone(), batcher.clone(), deps.roles.subscribe());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
 

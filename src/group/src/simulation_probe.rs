@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use openraft::ServerState;
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::time::GroupTime;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::SlotSet;
 use quorate_wal::{EntryId, LogBounds};
@@ -79,6 +80,8 @@ pub struct GroupProbe {
     pub time_ms: GroupTime,
     /// The version (sequence number) of the last change to the state.
     pub version: u64,
+    /// The cluster version of the state.
+    pub cluster_version: ClusterVersion,
     /// The epoch (version number) of the slot table that the state knows, and the slots that the group
     /// owns.
     pub slots: (u64, SlotSet),
@@ -110,6 +113,7 @@ impl Group {
             members: members(&metrics),
             time_ms: map.time_ms(),
             version: map.version(),
+            cluster_version: map.cluster_version(),
             slots: (epoch, slots.clone()),
             digest: digest.then(|| map.freeze().digest()),
             failure: self.status().failure(),

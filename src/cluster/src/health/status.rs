@@ -22,7 +22,7 @@ use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::UnixTime;
-use quorate_primitives::version::PROTOCOL_VERSION;
+use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_telemetry::metrics::Scrape;
@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::cluster_version;
 use crate::health::availability::{Availability, BetterPeer};
 use crate::health::health_metrics;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
@@ -81,6 +82,8 @@ impl Status {
             state: if self.storage.is_draining() { NodeState::Stopping } else { NodeState::Active },
             version: quorate_node::VERSION.into(),
             protocol_version: Some(PROTOCOL_VERSION),
+            cluster_version_max: Some(self.storage.own_config.cluster_version_max.0)
+                .filter(|max| *max < PROTOCOL_VERSION),
             leads: Some(led.count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
@@ -348,6 +351,13 @@ impl Status {
         }
         let groups: Vec<GroupView> = groups.into_iter().map(|view| self.judged(view)).collect();
 
+        let version = self.storage.cluster_version().max(metadata.cluster_version);
+        let version_held_by = if version < ClusterVersion::NEWEST {
+            cluster_version::holds(&metadata, &nodes)
+        } else {
+            Vec::new()
+        };
+
         let mut cluster = ClusterView {
             cluster_id: metadata.cluster_id.clone(),
             epoch: metadata.epoch,
@@ -361,8 +371,8 @@ impl Status {
             health: HealthView::default(),
             consistency: metadata.consistency.clone(),
             backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
-            cluster_version: None,
-            version_held_by: Vec::new(),
+            cluster_version: Some(version.0),
+            version_held_by,
         };
 
         cluster.health = HealthView::of(&cluster);

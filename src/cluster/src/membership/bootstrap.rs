@@ -34,6 +34,7 @@ use quorate_node::storage::identity::BootstrapCoordinator;
 use quorate_node::storage::{ClusterMembership, NodeIdentity, Storage};
 use quorate_node::{Node, rpc};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{NodeId, blocking, task};
 use quorate_state::command::Condition;
 use quorate_transport::peer::CallError;
@@ -44,6 +45,7 @@ use tokio::task::AbortHandle;
 use super::seeds::{Applicant, ProbeResponse, SeedSurvey, name_mismatch};
 use crate::admin::json_response;
 use crate::admin_requests::JsonResponse;
+use crate::cluster_version;
 use crate::limits::{JOIN_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::placement::groups_for;
 use crate::start_progress::{StartPhase, StartProgress};
@@ -90,6 +92,7 @@ impl Bootstrap {
             cluster_name: self.storage.config().cluster_name.clone(),
             bootstrap_expect: self.storage.config().bootstrap_expect,
             replaces: self.storage.config().auto_id,
+            cluster_version_max: self.storage.config().cluster_version_max,
         }
     }
 
@@ -236,6 +239,7 @@ impl Bootstrap {
             adds_groups,
             replication_factor: config.replication_factor,
             rebalances: config.rebalance,
+            cluster_version: nodes.iter().map(|node| node.cluster_version_max).min().unwrap_or_default(),
             initial_nodes: nodes.into_iter().map(node_record).collect(),
         };
         tracing::info!(
@@ -312,7 +316,10 @@ impl Bootstrap {
     async fn commit_bootstrap(self: &Arc<Self>, plan: BootstrapPlan) -> anyhow::Result<()> {
         let peers = plan.initial_nodes.iter().map(|(&id, record)| (id, record.peer.clone())).collect();
         let cluster_id = plan.cluster_id.clone();
-        self.enter(ClusterMembership { cluster_id, bootstrap: Some(plan.clone()), peers })?;
+        self.enter(
+            ClusterMembership { cluster_id, bootstrap: Some(plan.clone()), peers },
+            plan.cluster_version,
+        )?;
         self.announce_bootstrap(&plan);
         self.open_initial_groups(&plan).await
     }
@@ -425,14 +432,26 @@ impl Bootstrap {
         let joined: JoinResponse = serde_json::from_value(joined).context("parsing the join response")?;
         tracing::info!(cluster = joined.cluster_id, seed, "joined a cluster");
         let peers = joined.peers.into_iter().collect();
-        self.enter(ClusterMembership { cluster_id: joined.cluster_id, bootstrap: None, peers })?;
+        self.enter(
+            ClusterMembership { cluster_id: joined.cluster_id, bootstrap: None, peers },
+            joined.cluster_version,
+        )?;
         Ok(None)
     }
 
-    /// Makes this node part of a cluster, first on disk and then in the transport.
-    pub(crate) fn enter(&self, membership: ClusterMembership) -> anyhow::Result<()> {
+    /// Makes this node part of a cluster that has reached `version`, first on disk and then in the transport.
+    /// No data arrives before that.
+    pub(crate) fn enter(&self, membership: ClusterMembership, version: ClusterVersion) -> anyhow::Result<()> {
+        ensure!(
+            (ClusterVersion::PREVIOUS..=ClusterVersion::NEWEST).contains(&version),
+            "the cluster has version {version}, but this build runs only at {} or {}; start the build of the other nodes",
+            ClusterVersion::PREVIOUS,
+            ClusterVersion::NEWEST
+        );
+
         let cluster_id = membership.numeric_id()?;
-        self.storage.identity.lock().set_cluster(membership.clone())?;
+        self.storage.identity.lock().enter_cluster(membership.clone(), version)?;
+        cluster_version::adopt(&self.storage, version)?;
         self.storage.transport.set_cluster(cluster_id);
         for (&node, addr) in membership.peers.iter().filter(|(node, _)| **node != self.storage.id) {
             self.storage.transport.set_peer(node, addr);
@@ -532,8 +551,9 @@ impl Bootstrap {
             .await?;
         tracing::info!(node = applicant.spec.id, peer = applicant.spec.peer, "node joined");
         self.reconcile_soon.notify_one();
+        let cluster_version = metadata.cluster_version.max(self.storage.cluster_version());
         let peers = metadata.nodes.into_iter().map(|(id, record)| (id, record.peer)).collect();
-        json_response(&JoinResponse { cluster_id, peers })
+        json_response(&JoinResponse { cluster_id, peers, cluster_version })
     }
 
     /// Startup task. A fresh node looks for a cluster. An initial node resends the bootstrap plan, in case
@@ -620,7 +640,7 @@ impl Bootstrap {
         progress: &StartProgress,
     ) -> anyhow::Result<()> {
         let Some(cluster) = identity.cluster else { return Ok(()) };
-        self.enter(cluster.clone())?;
+        self.enter(cluster.clone(), identity.cluster_version)?;
 
         let deps = self.storage.replicas.deps().clone();
         let mut stored = BTreeSet::from([META_GROUP]);
@@ -707,11 +727,13 @@ pub(crate) struct PromiseRequest {
     pub(crate) store: String,
 }
 
-/// The response to `JOIN`: the cluster id and the peers' addresses.
+/// The response to `JOIN`: the cluster's id and version, and the peers' addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinResponse {
     pub(crate) cluster_id: String,
     pub(crate) peers: Vec<(NodeId, String)>,
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub(crate) cluster_version: ClusterVersion,
 }
 
 /// The response to a bootstrap message: `None` to accept, or the reason for refusing.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use quorate_api::types::NodeSpec;
 use quorate_primitives::NodeId;
+use quorate_primitives::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 /// An empty node's description of itself, sent in probes, bootstrap requests and join requests.
@@ -23,6 +24,9 @@ pub(crate) struct Applicant {
     pub(crate) bootstrap_expect: usize,
     /// Whether the node replaces the members that have its peer address (`--auto-id`).
     pub(crate) replaces: bool,
+    /// The highest version at which it bootstraps a cluster.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub(crate) cluster_version_max: ClusterVersion,
 }
 
 /// The response to `PROBE`.
@@ -199,6 +203,7 @@ mod tests {
         let spec =
             NodeSpec { id, http: String::new(), peer, zone: String::new(), resp: None, resp_cluster: None };
         Applicant {
+            cluster_version_max: ClusterVersion::NEWEST,
             spec,
             store: format!("store-{id}"),
             cluster_name: None,

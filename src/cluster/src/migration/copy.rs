@@ -37,12 +37,15 @@ use quorate_state::map::{CopiedKey, Position, SlotSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::large_values::{SentCollections, is_large};
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
     MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR,
     MIGRATION_KEEPALIVE_INTERVAL, MIGRATION_PASSES_MAX, MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR,
     MIGRATION_THROTTLE_PAUSE_MAX, migration_idle_step_bytes,
 };
+use crate::recovery::settlement::OpenState;
 
 /// The result of a migration step: the slots that changed owner.
 #[derive(Debug)]
@@ -141,13 +144,14 @@ impl<'a> CopyThrottle<'a> {
 /// Copies slots from the groups that this node leads.
 pub(super) struct SlotCopier {
     requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
     /// When a copy last saw no other writes to the log. Cleared when it sees any.
     disk_seen_idle: Mutex<Option<Instant>>,
 }
 
 impl SlotCopier {
-    pub(super) fn new(requests: Arc<Requests>) -> Self {
-        Self { requests, disk_seen_idle: Mutex::default() }
+    pub(super) fn new(requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+        Self { requests, admin, disk_seen_idle: Mutex::default() }
     }
 
     /// Migrates as many of these slots as can be copied quickly. If the outcome is unknown, the groups
@@ -245,8 +249,27 @@ impl<'a> Destination<'a> {
         let begins = Some(followed.slots().clone());
         let begin = Command::CopySlots(CopySlots { id, start: begins, keys: Vec::new() });
         destination.apply(begin).await.map_err(nothing_written)?;
+        destination.check_version(followed).await?;
         destination.compare_clocks(followed.replica()).await?;
         Ok(destination)
+    }
+
+    /// Checks that both groups have the same cluster version. The copy has begun, so if either rises from now
+    /// on, that aborts the step.
+    async fn check_version(&self, followed: &MigrationSource) -> Result<()> {
+        let Self { group, .. } = *self;
+        let state =
+            self.copier.admin.query_leader::<OpenState>(group, &AdminRequest::OpenState { group }).await;
+        let (ours, theirs) = (followed.cluster_version(), state.map_err(nothing_written)?.cluster_version);
+        if ours == theirs {
+            return Ok(());
+        }
+
+        let from = followed.replica().id();
+        Err(conflict(format!(
+            "slots move only between equal versions, but group {from} has cluster version {ours} and group \
+             {group} has {theirs}; try again"
+        )))
     }
 
     /// Estimates how far the destination's clock is ahead of the source's. The estimate is too low by the

@@ -63,7 +63,7 @@ impl Migration {
     ) -> Self {
         Self {
             storage: node.storage().clone(),
-            copier: SlotCopier::new(node.requests().clone()),
+            copier: SlotCopier::new(node.requests().clone(), admin.clone()),
             requests: node.requests().clone(),
             metadata: node.metadata_store().clone(),
             availability,

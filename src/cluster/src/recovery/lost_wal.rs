@@ -79,6 +79,7 @@ pub fn examine(data_dir: &Path) -> anyhow::Result<Option<LostNode>> {
     let identity = IdentityFile::read(data_dir)?;
     let identity =
         identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
+    identity.ensure_converted()?;
     let Some(cluster) = identity.cluster else { return Ok(None) };
     match open_log(data_dir, true, |dir| {
         SharedLog::open(dir, WalOptions { boot_id: boot_id(), ..WalOptions::default() })

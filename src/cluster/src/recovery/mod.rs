@@ -48,6 +48,7 @@ impl OfflineNode {
         let identity = IdentityFile::read(data_dir)?;
         let identity =
             identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
+        identity.ensure_converted()?;
         ensure!(
             identity.cluster.is_some(),
             "node {} has not joined a cluster, according to its data \

@@ -14,6 +14,7 @@ use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::PendingRecovery;
 use quorate_primitives::GroupId;
 use quorate_primitives::time::{ClusterTime, GroupTime};
+use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::{AcquireSlots, AssignSlots, Command, Finish, Forget, SkipVersions, TxnId};
 use quorate_state::map::{NamespaceTable, OverdueTxn, SlotSet, TtlMap};
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,8 @@ pub(crate) struct OpenState {
     pub(super) committed: BTreeMap<TxnName, Vec<GroupId>>,
     /// The incoming migration and its slots.
     pub(super) incoming: Option<(TxnName, SlotSet)>,
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub(crate) cluster_version: ClusterVersion,
 }
 
 pub(super) type OpenStates = BTreeMap<GroupId, OpenState>;
@@ -72,6 +75,7 @@ impl OpenState {
             owned: owned.clone(),
             namespaces: map.namespaces().clone(),
             incoming,
+            cluster_version: map.cluster_version(),
             ..Self::default()
         };
 

@@ -8,6 +8,8 @@ mod process;
 mod redis;
 mod security;
 
+use quorate_primitives::version::ClusterVersion;
+
 pub use parsers::listen_address;
 use parsers::{address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no};
 pub use process::{LogFormat, Settings};
@@ -285,6 +287,14 @@ pub const SETTINGS: &[Setting] = &[
         help: "How long a node may be down before its replicas are replaced on other nodes, and how long a single \
              additional node must be up before groups are added for it",
         apply: |s, t| assign(&mut s.node.replace_after, duration_ms(t)),
+    },
+    Setting {
+        name: "cluster-version-max",
+        value: "N",
+        default: None,
+        help: "Keeps the cluster version from rising above N, so that upgraded nodes can be rolled back. By default \
+             it rises once all nodes are upgraded",
+        apply: |s, t| assign(&mut s.node.cluster_version_max, number(t).map(ClusterVersion)),
     },
     Setting {
         name: "memory-max",

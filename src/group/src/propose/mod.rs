@@ -47,6 +47,7 @@ use window::Window;
 use crate::leadership::{Leadership, NotLeader};
 use crate::limits::{CLEANUP_DELAY, EVICTIONS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
 use crate::snapshot::throttle::SnapshotThrottle;
+use crate::{GroupDeps, KnownVersion};
 
 /// The random id of a transaction's latches: its claims on keys in a leader's memory, which make other
 /// writes wait while it runs again after a conflict. The id is the same in all groups.
@@ -107,8 +108,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns a tick: a batch without commands, which only advances group time.
-    pub(crate) fn tick() -> Self {
+    /// Returns a tick: a batch without commands, which only advances group time and the cluster version.
+    pub fn tick() -> Self {
         Self::encoded(Bytes::new(), 0)
     }
 
@@ -278,16 +279,12 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(crate) fn spawn(
-        leadership: Leadership,
-        snapshot_throttle: Arc<SnapshotThrottle>,
-        bytes_max: u64,
-    ) -> Self {
+    pub(crate) fn spawn(leadership: Leadership, deps: &GroupDeps) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued {
             commands: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            bytes_max: bytes_max as usize,
+            bytes_max: deps.plan.proposal_bytes as usize,
             sizes: histogram(ENTRY_COMMANDS_BUCKETS),
         });
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
@@ -301,7 +298,8 @@ impl Batcher {
             cleanup: cleanup.clone(),
             received: VecDeque::new(),
             throttle: throttle.clone(),
-            snapshot_throttle,
+            snapshot_throttle: deps.snapshot_throttle.clone(),
+            known_version: deps.cluster_version.clone(),
             ready_leader: None,
             leadership,
             proposals,
@@ -401,6 +399,7 @@ struct BatchWorker {
     /// The last leadership that was ready for proposals.
     ready_leader: Option<LeaderId>,
     leadership: Leadership,
+    known_version: KnownVersion,
     proposals: mpsc::Receiver<Proposal>,
     /// The proposals that have left the channel, but are in no entry yet. They precede those in the channel.
     received: VecDeque<Proposal>,
@@ -499,6 +498,11 @@ impl BatchWorker {
     /// that none is reused.
     async fn ready_leadership(&mut self) -> Result<LeaderId, NotLeader> {
         let leader = self.leadership.established().await?;
+        if self.ready_leader != Some(leader) {
+            // The group may have risen under a leader whose metadata was newer than this node's.
+            self.known_version.raise(self.leadership.map.read().cluster_version());
+        }
+
         if self.ready_leader != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
             let last_write_ms = self.leadership.map.read().wall_ms().as_ms();
             self.commit_alone(leader, &Command::SkipVersions(SkipVersions))
@@ -520,9 +524,14 @@ impl BatchWorker {
     async fn commit_alone(&self, leader: LeaderId, command: &Command) -> ProposeResult {
         let mut packer = BatchBuilder::new();
         packer.push(command);
+        self.commit(leader, self.finish(packer)).await
+    }
+
+    /// Gives an entry its time and its cluster version.
+    fn finish(&self, mut packer: BatchBuilder) -> CommandBatch {
         let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
-        let entry = packer.finish(time_ms, wall_ms);
-        self.commit(leader, entry).await
+        packer.set_cluster_version(self.known_version.get());
+        packer.finish(time_ms, wall_ms)
     }
 
     fn reject_queued(&mut self, first: Proposal, error: &ProposeError) {
@@ -709,8 +718,7 @@ impl BatchWorker {
             packer.defer_sync();
         }
 
-        let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
-        (packer.finish(time_ms, wall_ms), waiters)
+        (self.finish(packer), waiters)
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::raft::VoteRequest;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
 use quorate_snapshots::fault_injection::FaultySnapshots;
@@ -325,6 +326,7 @@ impl Replica {
         let loads = Arc::new(SnapshotPreloads::begin(&snapshots));
         let install_permit = Arc::new(Semaphore::new(1));
         let deps = GroupDeps {
+            cluster_version: crate::KnownVersion::new(ClusterVersion::NEWEST),
             node,
             transport,
             log,

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::functions::Libraries;
@@ -106,16 +107,16 @@ impl Functions {
         let Some(entry) = self.metadata.read_entry(functions_key()).await? else {
             return Ok(Versioned::default());
         };
-        let libraries: Libraries = Decoder::new(entry.value).value().map_err(|error| {
-            Error::not_applied(
-                ErrorKind::Internal,
-                format!("failed to decode the function libraries: {error}"),
-            )
-        })?;
-        let fetched = Versioned { version: Some(entry.version), libraries: Arc::new(libraries) };
+        let fetched = Versioned { version: Some(entry.version), libraries: Arc::new(decode(entry.value)?) };
         *self.copy.lock() = fetched.clone();
         Ok(fetched)
     }
+}
+
+pub(super) fn decode(encoded: Bytes) -> Result<Libraries> {
+    Decoder::new(encoded).value().map_err(|error| {
+        Error::not_applied(ErrorKind::Internal, format!("failed to decode the function libraries: {error}"))
+    })
 }
 
 fn encode(libraries: &Libraries) -> Result<Vec<u8>> {

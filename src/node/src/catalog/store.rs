@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_auth::UserRegistry;
 use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, Group, GroupQuery, LeadershipProof, wire};
 use quorate_primitives::codec::{Decoder, put_value};
@@ -373,6 +374,20 @@ impl MetadataStore {
 /// `internal` if the stored metadata cannot be parsed.
 pub fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
     if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
+}
+
+/// Checks that this build can parse the metadata, the users and the functions in a map of the meta group.
+///
+/// # Errors
+/// `internal` if it cannot.
+pub fn check_readable(map: &TtlMap) -> Result<()> {
+    if let Lookup::Hit(entry) = map.get(&users_key()) {
+        parse::<UserRegistry>(&entry)?;
+    }
+    if let Lookup::Hit(entry) = map.get(&functions_key()) {
+        super::functions::decode(entry.value)?;
+    }
+    metadata_in(map).map(drop)
 }
 
 pub(super) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>> {

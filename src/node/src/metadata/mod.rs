@@ -21,6 +21,7 @@ use quorate_config::namespace::{
 use quorate_config::online::Overrides;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_primitives::limits::GROUPS_MAX;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::wall_ms;
 use quorate_runtime::random;
@@ -63,6 +64,9 @@ pub struct BootstrapPlan {
     pub replication_factor: usize,
     /// See [`ClusterMetadata::rebalances`].
     pub rebalances: bool,
+    /// The highest version at which all initial nodes are willing to run.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub cluster_version: ClusterVersion,
 }
 
 /// One node of the cluster.
@@ -95,6 +99,9 @@ pub struct NodeRecord {
 pub struct ClusterMetadata {
     /// The random id of the cluster.
     pub cluster_id: String,
+    /// The cluster version. It rises only once every member refuses older builds.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub cluster_version: ClusterVersion,
     /// The version of the slot table, which increases whenever slots change owner.
     pub epoch: u64,
     /// The nodes of the cluster.
@@ -224,6 +231,7 @@ impl BootstrapPlan {
 
         ClusterMetadata {
             cluster_id: self.cluster_id.clone(),
+            cluster_version: self.cluster_version,
             epoch: 1,
             nodes: self.initial_nodes.clone(),
             removed: BTreeSet::new(),

@@ -1,6 +1,7 @@
 //! Metadata for tests.
 
 use super::{BootstrapPlan, NodeRecord};
+use quorate_primitives::version::ClusterVersion;
 
 /// Returns the plan of a cluster with these numbers of nodes and data groups.
 pub fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
@@ -17,6 +18,7 @@ pub fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         }
     };
     BootstrapPlan {
+        cluster_version: ClusterVersion::NEWEST,
         cluster_id: "c".into(),
         coordinator: 1,
         initial_nodes: (1..=nodes).map(|id| (id, record(id))).collect(),

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::DuplicatedNodes;
 use quorate_wal::SharedLog;
@@ -22,14 +23,16 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::{BootstrapPlan, random_id};
 
 const FILE: &str = "node.json";
-/// The version of the data directory as a whole. It is checked before any other file is opened, so raising it
-/// also refuses a log whose commands had another meaning.
-const FORMAT: u32 = 3;
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeIdentity {
-    format_version: u32,
+    /// The oldest build that may open the directory or communicate with the node. It is checked before any
+    /// other file is opened, and rises in the first step of a rise of the cluster version.
+    pub format_version: ClusterVersion,
+    /// The highest version that the node knows its cluster to have reached.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
+    pub cluster_version: ClusterVersion,
     /// The id of the node.
     pub node: NodeId,
     /// A random id, generated when the data directory is created.
@@ -80,6 +83,34 @@ pub struct NodeIdentity {
     /// has written or has seen before.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_dumps: BTreeSet<String>,
+}
+
+impl NodeIdentity {
+    /// Returns whether this build cannot run at the directory's cluster version, and must convert it first.
+    pub fn needs_conversion(&self) -> bool {
+        self.cluster_version < ClusterVersion::PREVIOUS
+    }
+
+    /// Checks that the other files of the directory may be opened.
+    ///
+    /// # Errors
+    /// If the directory [needs a conversion](Self::needs_conversion).
+    pub fn ensure_converted(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.needs_conversion(),
+            "the data directory has format {}; start `quorate serve` on it once, which converts it",
+            self.cluster_version
+        );
+        Ok(())
+    }
+
+    fn at_least(self, version: ClusterVersion) -> Self {
+        Self {
+            format_version: self.format_version.max(version),
+            cluster_version: self.cluster_version.max(version),
+            ..self
+        }
+    }
 }
 
 /// A node that coordinates the bootstrap of a cluster.
@@ -143,6 +174,7 @@ pub struct PendingRecovery {
     /// The nodes that must never return.
     pub lost_nodes: BTreeSet<NodeId>,
     /// The survivors that had two data directories, either of which may lack what the other has acknowledged.
+    #[serde(default)]
     pub duplicated_nodes: BTreeSet<NodeId>,
     /// The groups that had lost their quorum.
     pub recovered_groups: BTreeSet<GroupId>,
@@ -187,7 +219,7 @@ impl IdentityFile {
     /// Reads the identity in a data directory. Returns `None` if it has no identity file.
     ///
     /// # Errors
-    /// If the file cannot be read or parsed, or has another format version.
+    /// If the file cannot be read or parsed, or has the format of a newer build.
     pub fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
         let path = data_dir.join(FILE);
         let read = match fs::read(&path) {
@@ -234,7 +266,9 @@ impl IdentityFile {
         );
 
         let identity = NodeIdentity {
-            format_version: FORMAT,
+            // The node may yet join a cluster of the previous version, and be rolled back.
+            format_version: ClusterVersion::PREVIOUS,
+            cluster_version: ClusterVersion::PREVIOUS,
             node,
             store: random_id(),
             cluster: None,
@@ -263,7 +297,20 @@ impl IdentityFile {
     /// # Errors
     /// If the disk belongs to another cluster, or the file cannot be written. The identity in memory is then
     /// unchanged.
-    pub fn set_cluster(&mut self, mut membership: ClusterMembership) -> anyhow::Result<()> {
+    pub fn set_cluster(&mut self, membership: ClusterMembership) -> anyhow::Result<()> {
+        self.enter_cluster(membership, self.identity.cluster_version)
+    }
+
+    /// Does the same as [`Self::set_cluster`], and records in the same write that the cluster has reached
+    /// `version`.
+    ///
+    /// # Errors
+    /// As for [`Self::set_cluster`].
+    pub fn enter_cluster(
+        &mut self,
+        mut membership: ClusterMembership,
+        version: ClusterVersion,
+    ) -> anyhow::Result<()> {
         if let Some(known) = &self.identity.cluster {
             ensure!(
                 known.cluster_id == membership.cluster_id,
@@ -274,7 +321,28 @@ impl IdentityFile {
             // Never discard the bootstrap plan.
             membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
-        self.set(NodeIdentity { cluster: Some(membership), promised_to: None, ..self.identity.clone() })
+        self.set(NodeIdentity {
+            cluster: Some(membership),
+            promised_to: None,
+            ..self.identity.clone().at_least(version)
+        })
+    }
+
+    /// Durably raises [`NodeIdentity::format_version`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn raise_format(&mut self, version: ClusterVersion) -> anyhow::Result<()> {
+        let format_version = self.identity.format_version.max(version);
+        self.set(NodeIdentity { format_version, ..self.identity.clone() })
+    }
+
+    /// Durably raises [`NodeIdentity::cluster_version`], and the format with it.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn raise_cluster_version(&mut self, version: ClusterVersion) -> anyhow::Result<()> {
+        self.set(self.identity.clone().at_least(version))
     }
 
     /// Durably replaces [`NodeIdentity::promised_to`].
@@ -496,7 +564,7 @@ fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
     /// Read first, because another format may have other fields.
     #[derive(Deserialize)]
     struct Versioned {
-        format_version: Option<u32>,
+        format_version: Option<ClusterVersion>,
     }
     let Versioned { format_version } = serde_json::from_slice(bytes)?;
     // Builds before 0.1.0 numbered their formats from 1 too, but in a field with another name.
@@ -505,11 +573,15 @@ fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
          build that wrote it, and `quorate import` with a new cluster",
     )?;
     ensure!(
-        format == FORMAT,
-        "the data directory has format {format}, but this version reads only format {FORMAT}; run the version \
-         that wrote it, or replace the node with an empty one"
+        format == ClusterVersion::V1 || (ClusterVersion::V3..=ClusterVersion::NEWEST).contains(&format),
+        "the data directory has format {format}, but this version reads only formats 1, and 3 to {}; run the \
+         version that wrote it, or replace the node with an empty one",
+        ClusterVersion::NEWEST
     );
-    Ok(serde_json::from_slice(bytes)?)
+
+    // Format 1 names no cluster version either, but its version is not the default.
+    let identity: NodeIdentity = serde_json::from_slice(bytes)?;
+    Ok(NodeIdentity { cluster_version: identity.cluster_version.min(format), ..identity })
 }
 
 #[cfg(test)]
@@ -532,14 +604,38 @@ mod tests {
     }
 
     #[test]
-    fn data_directory_of_another_format_is_refused() {
+    fn data_directory_of_a_newer_format_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let newer = NodeIdentity {
-            format_version: FORMAT + 1,
+            format_version: ClusterVersion(ClusterVersion::NEWEST.0 + 1),
             ..IdentityFile::open(directory.path(), 3).unwrap().identity
         };
         let error = parse(&serde_json::to_vec(&newer).unwrap()).unwrap_err();
-        assert!(error.to_string().contains(&format!("has format {}", FORMAT + 1)), "{error}");
+        assert!(error.to_string().contains(&format!("has format {}", newer.format_version)), "{error}");
+    }
+
+    #[test]
+    fn directory_gets_its_clusters_version_when_it_enters_and_never_lowers_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let versions = || {
+            let identity = IdentityFile::read(dir.path()).unwrap().unwrap();
+            [identity.format_version, identity.cluster_version]
+        };
+
+        let mut file = IdentityFile::open(dir.path(), 3).unwrap();
+        assert_eq!(versions(), [ClusterVersion::PREVIOUS; 2]);
+        file.enter_cluster(membership("a"), ClusterVersion::NEWEST).unwrap();
+        assert_eq!(versions(), [ClusterVersion::NEWEST; 2]);
+        file.enter_cluster(membership("a"), ClusterVersion::PREVIOUS).unwrap();
+        assert_eq!(versions(), [ClusterVersion::NEWEST; 2]);
+    }
+
+    #[test]
+    fn format_1_with_an_unfinished_recovery_is_read() {
+        let file = r#"{"format_version":1,"node":1,"store":"a","cluster":null,"floors":{},"recovery":{
+            "is_applied":true,"earlier_ids":[],"survivors":[1],"lost_nodes":[2],"recovered_groups":[],
+            "versions":{},"version_floor":0}}"#;
+        assert!(parse(file.as_bytes()).unwrap().needs_conversion());
     }
 
     #[test]

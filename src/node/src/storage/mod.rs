@@ -41,6 +41,7 @@ use quorate_config::resource_plan::MemoryPlan;
 use quorate_config::{Config, units};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_runtime::clock;
 use quorate_transport::peer::{PeerState, Transport};
@@ -223,6 +224,12 @@ impl Storage {
     /// Returns the random cluster id, or `None` if the node has not joined a cluster.
     pub fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
+    }
+
+    /// Returns the highest version that this node knows its cluster to have reached. Anything that an older
+    /// build would not understand must wait for it.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.replicas.deps().cluster_version.get()
     }
 
     /// Returns the recovery from a lost quorum that has not finished, if there is one.

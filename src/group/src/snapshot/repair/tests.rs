@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
+use quorate_primitives::version::ClusterVersion;
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_wal::{LogEntry, WalOptions};
 use raft_store::Leaderships;
@@ -34,6 +35,7 @@ impl Disk {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
         let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
         let deps = GroupDeps {
+            cluster_version: crate::KnownVersion::new(ClusterVersion::NEWEST),
             node: NODE,
             transport: Transport::bind(TransportConfig {
                 node: NODE,

@@ -6,6 +6,7 @@ use proptest::collection::btree_set;
 use proptest::prelude::*;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Content, Expiry, Set};
 use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 
@@ -35,6 +36,7 @@ fn metadata() -> ClusterMetadata {
         adds_groups: false,
         replication_factor: 1,
         rebalances: false,
+        cluster_version: ClusterVersion::NEWEST,
     };
     plan.initial_metadata()
 }

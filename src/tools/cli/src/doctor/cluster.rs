@@ -532,8 +532,8 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
         cluster.cluster_version.map(|version| format!(", at cluster version {version}")).unwrap_or_default();
 
     if nodes.iter().any(|node| node.state == NodeState::Down && node.protocol_version.is_some()) {
-        let hint = "only neighbouring protocol versions can communicate; run the previous binary on the upgraded \
-            nodes, and upgrade one release at a time (docs/operations/rolling-upgrades.md)";
+        let hint = "upgrade the nodes with the older build, which cannot run at the cluster's version \
+            (docs/operations/rolling-upgrades.md)";
         check.problem(format!("the nodes have incompatible protocol versions: {by_protocol}"), hint);
     } else if releases.len() > 1 || protocols.len() > 1 {
         let running: Vec<NodeId> = nodes.iter().filter(is_reachable).map(|node| node.id).collect();

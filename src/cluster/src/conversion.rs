@@ -1,0 +1,215 @@
+//! Converts a data directory whose cluster version is too old for this build to run at
+//! (`docs/design/formats.md`). It goes straight to the build's version, so the whole cluster must have
+//! stopped.
+//!
+//! 1. A copy of the directory is converted and read whole. If that fails, the original is refused unchanged.
+//! 2. The format in `node.json` rises, so that older builds refuse the directory.
+//! 3. The log and the snapshots are converted in place, one file at a time.
+//! 4. The cluster version in `node.json` rises.
+//!
+//! After a crash, the next start begins again at step 1 or at step 3.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures_util::future::join_all;
+use quorate_config::Config;
+use quorate_node::catalog::store::check_readable;
+use quorate_node::metadata::META_GROUP;
+use quorate_node::storage::{IdentityFile, NodeIdentity};
+use quorate_primitives::blocking;
+use quorate_primitives::version::ClusterVersion;
+use quorate_snapshots::SnapshotStore;
+use quorate_transport::peer::{Net, Transport, TransportConfig};
+use quorate_wal::{Disk, FsDisk, SharedLog};
+use raft_store::version_1;
+use tokio::runtime::Handle;
+
+use crate::limits::PROBE_TIMEOUT;
+use crate::recovery::OfflineNode;
+use crate::start::snapshot_limits;
+
+/// The subdirectory that has the copy during step 1.
+const TRIAL: &str = "conversion-trial";
+
+/// Converts the locked data directory of `file`, which [needs that](NodeIdentity::needs_conversion).
+pub(crate) async fn convert(
+    config: &Config,
+    net: Net,
+    mut file: IdentityFile,
+) -> anyhow::Result<IdentityFile> {
+    // Such a directory has no data, and may yet join a cluster of the previous version.
+    if file.identity.cluster.is_none() {
+        file.raise_cluster_version(ClusterVersion::PREVIOUS)?;
+        return Ok(file);
+    }
+
+    let has_begun = file.identity.format_version == ClusterVersion::NEWEST;
+    if !has_begun && config.accepts_peers {
+        refuse_older_peers(config, net, &file.identity).await?;
+    }
+
+    let config = config.clone();
+    let runtime = Handle::current();
+    let converted = blocking::run(move || {
+        let (dir, from) = (&config.data_dir, file.identity.cluster_version);
+        tracing::info!(%from, to = %ClusterVersion::NEWEST, "converting the data directory");
+
+        // Version 1 locks only its log, so this is what excludes a process of that build.
+        ensure!(SharedLog::exists(&dir.join("log"))?, "the log of {} is missing", dir.display());
+        let log = FsDisk::lock(&dir.join("log"))?;
+
+        if !has_begun {
+            let tried = try_on_copy(&config, &runtime);
+            remove_copy(dir)?;
+            tried.map_err(|error| {
+                anyhow!(
+                    "the data directory {} has format {from}, and was left unchanged, because a copy of it could \
+                     not be converted and read whole: {error:#}. The copy needs as much free disk space as the \
+                     directory takes. If that is not the cause, run the build that wrote it, or replace the node \
+                     with an empty one",
+                    dir.display()
+                )
+            })?;
+            step_done("checked a copy");
+        }
+
+        convert_in_place(&config, dir, &log, &mut file)
+            .with_context(|| format!("converting {}; the next start continues", dir.display()))?;
+        tracing::info!("converted the data directory");
+        Ok(file)
+    });
+    converted.await?
+}
+
+/// Fails if a peer or a seed still runs an older build. Its cluster can serve with this node rolled back, but
+/// never again with a converted one.
+async fn refuse_older_peers(config: &Config, net: Net, identity: &NodeIdentity) -> anyhow::Result<()> {
+    let listen = (config.peer.ip(), 0).into();
+    let heartbeat = Duration::from_millis(config.heartbeat);
+    let transport = Transport::bind(TransportConfig { node: config.id, listen, net, heartbeat }).await?;
+    transport.refuse_peers();
+    transport.refuse_builds_before(ClusterVersion::NEWEST);
+
+    let peers = identity.cluster.iter().flat_map(|cluster| &cluster.peers);
+    let mut addresses: BTreeSet<String> =
+        peers.filter(|(node, _)| **node != config.id).map(|(_, address)| address.clone()).collect();
+    for seed in join_all(config.seeds.iter().map(|name| transport.resolve(name, PROBE_TIMEOUT))).await {
+        addresses.extend(seed.unwrap_or_default());
+    }
+
+    let probes = addresses.iter().map(|address| transport.incompatible_version_at(address, PROBE_TIMEOUT));
+    let versions = join_all(probes).await;
+    transport.shutdown().await;
+
+    for (address, version) in addresses.iter().zip(versions) {
+        if let Some(version) = version.filter(|version| *version < ClusterVersion::NEWEST.0) {
+            bail!(
+                "the data directory has format {}, and is not converted while the peer at {address} runs \
+                 version {version}; stop all nodes first, and then start them with the new build \
+                 (docs/operations/rolling-upgrades.md)",
+                identity.cluster_version
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Converts a copy, and replays each of its groups. Opening the original would already change its files.
+fn try_on_copy(config: &Config, runtime: &Handle) -> anyhow::Result<()> {
+    let copy = config.data_dir.join(TRIAL);
+    remove_copy(&config.data_dir)?;
+    fs::create_dir(&copy)?;
+    for name in ["node.json", "log", "snapshots"] {
+        let original = config.data_dir.join(name);
+        if original.try_exists()? {
+            copy_recursively(&original, &copy.join(name)).with_context(|| format!("copying {name}"))?;
+        }
+    }
+    step_done("made a copy");
+
+    let mut file = IdentityFile::open(&copy, config.id)?;
+    convert_in_place(config, &copy, &FsDisk::lock(&copy.join("log"))?, &mut file)?;
+
+    runtime.block_on(async {
+        let node = OfflineNode::open(&copy).await?;
+        let replayed = replay_all(&node).await;
+        node.log.close()?;
+        replayed
+    })
+}
+
+async fn replay_all(node: &OfflineNode) -> anyhow::Result<()> {
+    if let Some((group, why)) = node.unloadable_groups()?.first() {
+        bail!("group {group}: {why}");
+    }
+
+    for group in node.groups() {
+        let map = node.replay(group, |_, _| ()).await.with_context(|| format!("group {group}"))?;
+        if group == META_GROUP {
+            check_readable(&map)?;
+        }
+    }
+    Ok(())
+}
+
+fn convert_in_place(
+    config: &Config,
+    dir: &Path,
+    log: &dyn Disk,
+    file: &mut IdentityFile,
+) -> anyhow::Result<()> {
+    file.raise_format(ClusterVersion::NEWEST)?;
+    step_done("raised the format");
+
+    if file.identity.cluster_version == ClusterVersion::V1 {
+        version_1::mark_log(log, || step_done("converted a log segment"))?;
+        let snapshots = SnapshotStore::open_with(dir.join("snapshots"), snapshot_limits(config))?;
+        version_1::mark_snapshots(&snapshots, || step_done("converted a snapshot"))?;
+    }
+
+    file.raise_cluster_version(ClusterVersion::NEWEST)?;
+    step_done("raised the cluster version");
+    Ok(())
+}
+
+fn copy_recursively(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return fs::copy(from, to).map(drop);
+    }
+
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+
+        // The log may have a file system of its own, whose `lost+found` only root can read.
+        if name != "lost+found" {
+            copy_recursively(&from.join(&name), &to.join(&name))?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_copy(data_dir: &Path) -> anyhow::Result<()> {
+    let copy = data_dir.join(TRIAL);
+    if copy.try_exists()? {
+        fs::remove_dir_all(&copy).with_context(|| format!("removing {}", copy.display()))?;
+    }
+    Ok(())
+}
+
+/// Logs a step. In a test build, `KILL_CONVERSION_AT_STEP=N` kills the process after its Nth step.
+fn step_done(what: &str) {
+    static STEPS: AtomicU32 = AtomicU32::new(0);
+    let step = STEPS.fetch_add(1, Ordering::Relaxed) + 1;
+    tracing::debug!(step, what, "a step of the conversion is done");
+
+    #[cfg(feature = "testing")]
+    if std::env::var("KILL_CONVERSION_AT_STEP").is_ok_and(|fatal| fatal == step.to_string()) {
+        let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    }
+}
