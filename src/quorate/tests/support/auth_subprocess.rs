@@ -15,8 +15,10 @@ use super::{Client, HttpResponse, configure_process, eventually};
 /// A running single-node cluster. The process is killed on drop.
 pub(crate) struct AuthProcess {
     pub(crate) resp: SocketAddr,
-    http: SocketAddr,
+    pub(crate) http: SocketAddr,
     filter: &'static str,
+    /// The value of `--peer`.
+    peer: &'static str,
     child: Child,
     dir: TempDir,
 }
@@ -27,17 +29,22 @@ impl AuthProcess {
 
     /// Starts a node with this log filter and waits until it is ready.
     pub(crate) async fn start(filter: &'static str) -> Self {
-        Self::start_in(quorate_test_dir::tempdir().unwrap(), filter).await
+        Self::start_in(quorate_test_dir::tempdir().unwrap(), filter, "127.0.0.1:0").await
     }
 
-    /// Like `start`, with the subdirectory `data` of `dir` as the data directory. It may already exist.
-    pub(crate) async fn start_in(dir: TempDir, filter: &'static str) -> Self {
+    /// Starts a node on the existing data directory `data` in `dir`. With a peer port, the node would dial
+    /// its recorded address to check that it is not a copy, and that address may belong to anything by now.
+    pub(crate) async fn start_without_peers(dir: TempDir) -> Self {
+        Self::start_in(dir, "info", "none").await
+    }
+
+    async fn start_in(dir: TempDir, filter: &'static str, peer: &'static str) -> Self {
         let root = dir.path().join("root");
         fs::write(&root, Self::ROOT).unwrap();
         fs::set_permissions(&root, PermissionsExt::from_mode(0o600)).unwrap();
-        let child = spawn(dir.path(), filter);
+        let child = spawn(dir.path(), filter, peer);
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut node = Self { resp: nowhere, http: nowhere, filter, child, dir };
+        let mut node = Self { resp: nowhere, http: nowhere, filter, peer, child, dir };
         node.wait_until_ready().await;
         node
     }
@@ -45,7 +52,7 @@ impl AuthProcess {
     /// Kills the node with `kill -9` and restarts it on the same data directory.
     pub(crate) async fn kill_and_start(&mut self) {
         self.kill();
-        self.child = spawn(self.dir.path(), self.filter);
+        self.child = spawn(self.dir.path(), self.filter, self.peer);
         self.wait_until_ready().await;
     }
 
@@ -121,14 +128,14 @@ impl Drop for AuthProcess {
     }
 }
 
-fn spawn(dir: &Path, filter: &str) -> Child {
+fn spawn(dir: &Path, filter: &str, peer: &str) -> Child {
     let log = fs::File::create(dir.join("log")).unwrap();
     let any = "127.0.0.1:0";
     configure_process(&mut Command::new(env!("CARGO_BIN_EXE_quorate")))
         .args(["serve", "--id=1", "--bootstrap-expect=1", "--log-format=json"])
         .arg(format!("--groups={}", data_groups()))
         .args(["--resp-cluster=none", "--auth=yes", "--log", filter])
-        .args(["--http", any, "--peer", any, "--resp", any])
+        .args(["--http", any, "--peer", peer, "--resp", any])
         .args([Path::new("--root-token-file"), &dir.join("root")])
         .args([Path::new("--data-dir"), &dir.join("data")])
         .stderr(Stdio::from(log))

@@ -18,6 +18,8 @@ pub(crate) struct Client {
     addr: SocketAddr,
     /// The name that replaces `$ns` in a path.
     namespace: String,
+    /// The bearer token of every request.
+    token: Option<String>,
     http: hyper_util::client::legacy::Client<HttpConnector, Body>,
 }
 
@@ -32,11 +34,15 @@ pub(crate) struct HttpResponse {
 impl Client {
     pub(crate) fn new(addr: SocketAddr) -> Self {
         let http = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        Self { addr, namespace: "default".to_owned(), http }
+        Self { addr, namespace: "default".to_owned(), token: None, http }
     }
 
     pub(crate) fn in_namespace(self, name: &str) -> Self {
         Self { namespace: name.to_owned(), ..self }
+    }
+
+    pub(crate) fn with_token(self, token: &str) -> Self {
+        Self { token: Some(token.to_owned()), ..self }
     }
 
     /// Sends a request and reads the whole response.
@@ -50,6 +56,9 @@ impl Client {
         let mut request = Request::builder()
             .method(Method::from_bytes(method.as_bytes()).unwrap())
             .uri(format!("http://{}{}", self.addr, path.replace("$ns", &self.namespace)));
+        if let Some(token) = &self.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         for (name, value) in headers {
             request = request.header(*name, *value);
         }

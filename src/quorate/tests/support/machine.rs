@@ -23,6 +23,8 @@ pub(crate) struct Machine {
     pub(crate) ip: Ipv4Addr,
     /// Further flags of the nodes that start from now on.
     pub(crate) flags: Vec<String>,
+    /// Further environment variables of the nodes that start from now on.
+    pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 /// A node's process, which is killed when this is dropped.
@@ -38,7 +40,12 @@ pub(crate) fn quorate() -> Command {
 
 impl Machine {
     pub(crate) fn new() -> Self {
-        Self { directory: quorate_test_dir::tempdir().unwrap(), ip: own_loopback(), flags: Vec::new() }
+        Self {
+            directory: quorate_test_dir::tempdir().unwrap(),
+            ip: own_loopback(),
+            flags: Vec::new(),
+            variables: Vec::new(),
+        }
     }
 
     pub(crate) fn data(&self, name: &str, id: usize) -> PathBuf {
@@ -69,6 +76,7 @@ impl Machine {
             .arg("--data-dir")
             .arg(self.data(name, id))
             .env_remove("QUORATE_LOG")
+            .envs(self.variables.iter().cloned())
             .stderr(fs::File::create(&log).unwrap())
             .spawn();
         Node { child: Mutex::new(child.unwrap()), log, http }
@@ -105,6 +113,17 @@ impl Node {
 
     pub(crate) async fn ready(&self) {
         assert!(self.logs("ready to accept requests").await, "{}", self.log());
+    }
+
+    /// Waits until the node listens for Redis clients, and returns that address.
+    pub(crate) async fn resp(&self) -> SocketAddr {
+        eventually("the node serves the Redis protocol", async || {
+            let log = self.log();
+            let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            let line = lines.find(|line| line["fields"]["message"] == "serving the Redis protocol")?;
+            line["fields"]["resp"].as_str()?.parse().ok()
+        })
+        .await
     }
 
     /// Waits until the node gives `reason` for being unready. Fails if it becomes ready.
