@@ -176,6 +176,12 @@ fn assert_valid(profile: Profile, seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
+fn cluster_version_rises_safely_during_faults() {
+    assert_valid(Profile::Versions, 0..short_or_full(1, 4));
+}
+
+#[test]
 #[ignore = "slow: over a second of CPU time"]
 fn redis_workloads_are_valid_without_faults() {
     let dir = tempfile::tempdir().unwrap();

@@ -222,6 +222,9 @@ pub struct Plan {
     /// Alternative timeouts. Each new process uses them instead of `timing_ms` with a probability of a
     /// half, as in a rolling restart.
     pub other_timing_ms: Option<[u64; 3]>,
+    /// Whether the cluster starts at the previous version. Most restarted processes no longer hold it back,
+    /// so it rises at some point during the faults.
+    pub raises_version: bool,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
     /// The interval between snapshots, in seconds.
@@ -310,6 +313,7 @@ impl Plan {
             replication_factor: if random.random_bool(0.5) { 3 } else { nodes as usize },
             timing_ms: one_of(random, &[[100, 300, 500], [100, 300, 500], [20, 100, 200], [30, 100, 400]]),
             other_timing_ms: None,
+            raises_version: seed.stream("raises version").random_bool(0.3),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),

@@ -62,6 +62,8 @@ pub enum Profile {
     Slots,
     /// Namespaces, their settings and the number of groups change while nodes are paused, cut off or slow.
     Namespaces,
+    /// The cluster version rises while nodes restart, lose power or are replaced, and slots migrate.
+    Versions,
     /// Read-through from an origin database, with leader changes and slot migrations.
     Origin,
     /// All writes are `semi-sync`: acknowledged before they are on disk. In addition to the generated
@@ -159,6 +161,7 @@ impl Profile {
             Self::Commits => "commits",
             Self::Slots => "slots",
             Self::Namespaces => "namespaces",
+            Self::Versions => "versions",
             Self::Origin => "origin",
             Self::SemiSync => "semi-sync",
             Self::Blackout => "blackout",
@@ -210,6 +213,7 @@ impl Plan {
             faults_during_bootstrap: false,
             chunk_bytes: CHUNK_BYTES,
             large_value_clients: 0,
+            raises_version: false,
             changes_namespaces: false,
             has_idempotent_requests: false,
             has_lock_waiters: false,
@@ -426,6 +430,27 @@ impl Plan {
                     Fault::Pause,
                 ],
                 fault_interval_ns: 200 * MS,
+                ..calm
+            },
+
+            Profile::Versions => Self {
+                raises_version: true,
+                groups: 3,
+                faults: vec![
+                    Fault::Kill,
+                    Fault::Kill,
+                    Fault::Kill,
+                    Fault::KillMany,
+                    Fault::PowerLoss,
+                    Fault::Pause,
+                    Fault::IsolateLeader,
+                    Fault::Snapshot,
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::Replace,
+                ],
+                fault_interval_ns: 600 * MS,
+                fault_duration_ns: 200 * MS,
                 ..calm
             },
 

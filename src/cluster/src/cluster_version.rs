@@ -16,7 +16,7 @@ use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::version::ClusterVersion;
-use quorate_primitives::NodeId;
+use quorate_primitives::{NodeId, mutant};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
@@ -75,7 +75,9 @@ impl VersionRise {
         let request = AdminRequest::RefuseBuildsBefore { version };
         let refusals =
             members.iter().map(|&node| self.admin.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT));
-        try_join_all(refusals).await?;
+        if !mutant!(RiseInOneStep) {
+            try_join_all(refusals).await?;
+        }
 
         // A node that has joined meanwhile must take the first step too. One that joins later gets the new
         // version with its admission.

@@ -17,6 +17,7 @@ use quorate_http::NodeInProcess;
 use quorate_primitives::key::Key;
 use quorate_primitives::simulation;
 use quorate_primitives::simulation::TestRng;
+use quorate_primitives::version::ClusterVersion;
 use quorate_snapshots::fault_injection::{FaultySnapshots, FlushFault};
 use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;
@@ -70,6 +71,8 @@ pub(crate) struct Machine {
     /// Two alternative settings of the heartbeat interval and the two election timeouts, in ms. Each new
     /// process gets one of them at random.
     pub(crate) timings_ms: Option<[[u64; 3]; 2]>,
+    /// Whether each new process chooses at random if it holds the cluster version back. The first one does.
+    pub(crate) varies_version_max: bool,
     is_disk_full: bool,
     process_state: ProcessState,
     /// When the log's sync in progress completes, in ns of true time.
@@ -101,6 +104,7 @@ impl Machine {
             sync_ns: (0, 0),
             config,
             timings_ms: None,
+            varies_version_max: false,
             is_disk_full: false,
             process_state: ProcessState::Off,
             synced_ns: None,
@@ -124,6 +128,13 @@ impl Machine {
             [config.heartbeat, config.election_min, config.election_max] =
                 timings_ms[self.random.random_range(0..timings_ms.len())];
             self.trace.event(format!("node {} has a lease of {} ms", self.number, config.election_max));
+        }
+
+        if self.varies_version_max {
+            let holds = self.starts == 1 || self.random.random_bool(0.1);
+            let version_max = if holds { ClusterVersion::PREVIOUS } else { ClusterVersion::NEWEST };
+            self.config.cluster_version_max = version_max;
+            self.trace.event(format!("node {} allows cluster version {version_max}", self.number));
         }
 
         let _world = simulation::enter(self.clock.clone());

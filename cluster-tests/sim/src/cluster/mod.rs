@@ -111,6 +111,7 @@ impl Cluster {
             Machine::new(config, clock, seed.stream("machine"), self.network.clone(), self.trace.clone());
         machine.sync_ns = self.plan.sync_ns;
         machine.timings_ms = self.plan.other_timing_ms.map(|other| [self.plan.timing_ms, other]);
+        machine.varies_version_max = self.plan.raises_version && expect > 0;
         self.machines.insert(number, machine);
     }
 

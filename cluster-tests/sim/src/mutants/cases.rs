@@ -122,10 +122,11 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::AcceptExpiredCopy, 10, Profile::Idempotency),
     case(Mutant::UnstoredReservedRefusal, 20, Profile::Locks),
     case(Mutant::ReserveForEachWaiter, 20, Profile::Locks),
+    case(Mutant::RiseInOneStep, 20, Profile::Versions),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 30] = [
+pub(super) const PROFILES: [Profile; 31] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -156,6 +157,7 @@ pub(super) const PROFILES: [Profile; 30] = [
     Profile::Namespaces,
     Profile::StuckVoter,
     Profile::Locks,
+    Profile::Versions,
 ];
 
 #[cfg(test)]

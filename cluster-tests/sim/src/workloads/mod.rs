@@ -4,6 +4,7 @@
 //! the runner instead, because they run and check several complete series of requests before the first
 //! fault.
 
+mod cluster_version;
 mod eviction;
 mod final_read;
 mod idempotency;
@@ -35,6 +36,7 @@ pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
         Box::new(read_through::OriginWorkload::new(seed, plan)),
         Box::new(locks::LockWorkload::new(seed, plan)),
         Box::new(idempotency::IdempotencyWorkload::new(seed, plan)),
+        Box::<cluster_version::VersionWatch>::default(),
     ]
 }
 

@@ -232,6 +232,8 @@ catalogue! {
         "the reservation of a free lock starts again for each waiter, so the delays of paused waiters add up",
     92 PadWithSpaces "pad-with-spaces"
         "a write beyond the end of a value pads it with spaces instead of zeros, and has the same reply",
+    93 RiseInOneStep "rise-in-one-step"
+        "the cluster version rises before every member has durably stopped accepting older builds",
 }
 
 impl Mutant {
