@@ -267,12 +267,18 @@ impl Reader {
     pub(crate) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
         let metadata = self.router.require_metadata().map_err(Error::without_outcome)?;
         let matters = range.scope == Scope::LedHere;
-        let led = metadata
+        let led: BTreeSet<GroupId> = metadata
             .groups
             .keys()
             .copied()
             .filter(|&group| matters && self.router.storage.leads(group))
             .collect();
+
+        // An empty result would be taken for the keys of the slots that the client believes to be here.
+        if matters && !led.iter().any(|&group| metadata.has_slots(group)) {
+            let detail = "this node leads no slots; reload the slot map, and query the primaries";
+            return Err(Error::of_read(ErrorKind::NoLeader, detail));
+        }
         Ok(QueryPlan::of(&metadata, &range, &led))
     }
 }

@@ -48,6 +48,31 @@ async fn client_is_redirected_to_the_leader() {
     cluster.stop().await;
 }
 
+/// A client whose slot map is outdated sends these commands to a former leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_leads_nothing_flushes_all_keys_and_reports_no_empty_keyspace() {
+    let cluster = Cluster::with_groups(3, 1).await;
+    let (_, other) = leader_and_other(&cluster, "user").await;
+    let mut redis = Redis::connect(cluster.servers[other].resp_cluster).await;
+    let mut standalone = Redis::connect(cluster.servers[other].resp).await;
+
+    for command in ["SCAN 0", "KEYS *", "DBSIZE", "RANDOMKEY"] {
+        let reply = redis.call(command).await;
+        assert!(reply.starts_with("-CLUSTERDOWN ") && reply.contains("leads no slots"), "{command}: {reply}");
+    }
+    assert!(!redis.call("INFO keyspace").await.contains("Unavailable"));
+
+    let script = |flush| format!("return redis.call('{flush}')");
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        for command in [&[flush][..], &["EVAL", &script(flush), "0"]] {
+            assert_eq!(standalone.call("SET user Ann").await, "+OK");
+            assert_eq!(redis.call_args(command).await, "+OK", "{command:?}");
+            assert_eq!(standalone.call("EXISTS user").await, ":0", "{command:?}");
+        }
+    }
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_slot_commands_are_rejected() {
     let cluster = Cluster::single().await;

@@ -1,8 +1,9 @@
 //! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and
 //! reports the statistics of `OBJECT` and `MEMORY STATS`.
 //!
-//! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
-//! node leads, because Redis Cluster clients query every node.
+//! On the standalone port they cover the whole cluster. On the cluster port, the reads cover the groups that
+//! this node leads, because Redis Cluster clients add up the replies of all primaries. A flush covers all
+//! groups there too, because the client's list of primaries may be outdated.
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
@@ -45,8 +46,8 @@ pub(crate) async fn run(
         }
         KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
         KeyspaceOp::MemoryStats => Ok(memory_stats(node)),
-        KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
-        KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::Flush => node.flush(Some(namespace), Scope::All, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::FlushAll => node.flush(None, Scope::All, deadline).await.map(|()| Value::OK),
     };
     reply.unwrap_or_else(Value::from)
 }
@@ -76,6 +77,7 @@ pub(crate) fn memory_stats(node: &ClusterNode) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
 }
 
+/// Returns the keys that a read covers.
 pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
     match listener_kind {
         ListenerKind::Standalone => Scope::All,

@@ -10,7 +10,7 @@ use quorate_cluster::limits::VIEW_TIMEOUT;
 use quorate_commands::REDIS_VERSION;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::protocol::Value;
-use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
+use quorate_node::{KeyCount, MemoryUsage, Scope, cpu_seconds};
 use quorate_primitives::key::NamespaceId;
 use tokio::time::Instant;
 
@@ -290,6 +290,10 @@ fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
 /// operators need `INFO` even while a group has no leader.
 async fn keys(call: &Call<'_>) -> InfoLines {
     let scope = keyspace::scope(call.session.listener_kind);
+    if scope == Scope::LedHere && !call.node.storage().data_groups().any(|group| group.leads()) {
+        return Vec::new();
+    }
+
     let line = |(number, KeyCount { keys, expiring, ttl_ms, .. }): (NamespaceId, KeyCount)| {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
     };

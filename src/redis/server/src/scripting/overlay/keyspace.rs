@@ -39,7 +39,7 @@ impl Overlay {
             KeyspaceOp::MemoryStats => Ok(keyspace::memory_stats(&self.node)),
             KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
             KeyspaceOp::FlushAll => {
-                let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
+                let counts = self.runtime.block_on(self.node.count(Scope::All, self.deadline));
                 let mut namespaces: BTreeSet<_> = self.or_fail(counts)?.into_keys().collect();
                 namespaces.extend(self.scratch.presence().map(|own| own.key.namespace()));
                 self.flush(namespaces)
@@ -82,6 +82,7 @@ impl Overlay {
     /// Returns a page of the stored keys that the overlay does not hold, and the next cursor.
     fn other_keys(
         &mut self,
+        scope: Scope,
         namespace: NamespaceId,
         prefix: &[u8],
         cursor: u64,
@@ -89,7 +90,7 @@ impl Overlay {
     ) -> Result<(Vec<Key>, u64), Value> {
         self.check_time().map_err(Value::err)?;
         let consistency = Consistency::Linearizable;
-        let scan = Scan { namespace, scope: self.scope(), cursor, limit, values: false, consistency };
+        let scan = Scan { namespace, scope, cursor, limit, values: false, consistency };
         let page = self.runtime.block_on(self.node.scan_prefix(scan, prefix, self.deadline));
         let page = self.or_fail(page)?;
         let keys = page.found.into_iter().map(|(key, _)| key).filter(|key| !self.scratch.has(key));
@@ -100,6 +101,7 @@ impl Overlay {
     /// that never happened. Keys without the `prefix` may be left out.
     fn visit_keys(
         &mut self,
+        scope: Scope,
         namespace: NamespaceId,
         prefix: &[u8],
         mut visit: impl FnMut(Vec<Key>) -> bool,
@@ -109,7 +111,7 @@ impl Overlay {
         }
         let mut cursor = 0;
         loop {
-            let (keys, next) = self.other_keys(namespace, prefix, cursor, SCAN_KEYS_MAX)?;
+            let (keys, next) = self.other_keys(scope, namespace, prefix, cursor, SCAN_KEYS_MAX)?;
             let continues = visit(keys);
             if !continues || next == 0 {
                 return Ok(continues);
@@ -120,7 +122,7 @@ impl Overlay {
 
     fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let (mut keys, next) = self.other_keys(namespace, &[], plan.cursor, plan.limit)?;
+        let (mut keys, next) = self.other_keys(self.scope(), namespace, &[], plan.cursor, plan.limit)?;
 
         // A cursor is a position in the scan order, so each of the overlay's keys belongs to exactly one
         // page.
@@ -138,7 +140,7 @@ impl Overlay {
 
     fn matching_keys(&mut self, pattern: &Glob) -> Result<Value, Value> {
         let mut matched = Matched::default();
-        self.visit_keys(self.context.namespace, &pattern.literal_prefix(), |keys| {
+        self.visit_keys(self.scope(), self.context.namespace, &pattern.literal_prefix(), |keys| {
             matched.add(pattern, keys)
         })?;
         Ok(matched.into_reply())
@@ -160,7 +162,7 @@ impl Overlay {
         // The script may have deleted a key that the overlay holds, so such a key is not accepted here.
         let mut found = self.or_fail(stored)?.filter(|key| !self.scratch.has(key));
         if found.is_none() {
-            self.visit_keys(namespace, &[], |keys| {
+            self.visit_keys(self.scope(), namespace, &[], |keys| {
                 found = keys.get(random::bits64() as usize % keys.len().max(1)).cloned();
                 found.is_none()
             })?;
@@ -176,7 +178,7 @@ impl Overlay {
 
         let mut keys = Vec::new();
         for namespace in namespaces {
-            let fits = self.visit_keys(namespace, &[], |page| {
+            let fits = self.visit_keys(Scope::All, namespace, &[], |page| {
                 keys.extend(page);
                 keys.len() <= SCRIPT_KEYS_MAX
             })?;
