@@ -137,3 +137,29 @@ async fn rebalance_reports_the_wait_after_a_fourth_node_has_joined() {
     let seconds: u64 = wait.split(' ').next().unwrap().parse().unwrap();
     assert!((1..3600).contains(&seconds), "{output}");
 }
+
+#[tokio::test]
+#[ignore = "slow: a new node needs 4 s to settle"]
+async fn rebalance_fails_while_a_group_lacks_a_voter() {
+    let machine = Machine::new();
+    let mut nodes = machine.start_all("cluster", &PRODUCTION).await;
+    assert!(nodes[0].run(&["rebalance"]).0);
+
+    // First the node is dead, and then it is removed, but its replacement has not joined.
+    drop(nodes.pop());
+    for is_removed in [false, true] {
+        let lack = "2 of 3 voters caught up";
+        eventually(lack, async || {
+            let (_, plan) = nodes[0].run(&["rebalance", "status"]);
+            (plan.contains("No moves are planned") && plan.contains(lack)).then_some(())
+        })
+        .await;
+
+        let (succeeded, output) = nodes[0].run(&["rebalance", "--timeout=2s"]);
+        assert!(!succeeded && !output.contains("is balanced"), "{output}");
+        if !is_removed {
+            let (succeeded, output) = nodes[0].run(&["node", "remove", "3", "--yes"]);
+            assert!(succeeded, "{output}");
+        }
+    }
+}

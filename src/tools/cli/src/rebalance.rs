@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_api::health::named;
+use quorate_api::health::{HealthState, named};
 use quorate_api::types::{ClusterView, GroupSummary, MoveKind, MoveView, RebalanceView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm_unless, warn};
 use quorate_cli_io::progress::{Progress, Unit};
-use quorate_cli_io::text_format::{Table, format_optional, ids, plural};
+use quorate_cli_io::text_format::{Table, format_optional, plural};
 use quorate_cli_io::tolerant::Received;
 use serde_json::json;
 use tokio::time::sleep;
@@ -60,14 +60,12 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
         }
     }
 
+    let waits = args.command.is_none() && !args.dry_run;
     let command = match args.command {
         _ if args.dry_run => RebalanceCommand::Status,
         Some(command) => command,
         None => {
             await_balance(&session).await?;
-            if args.replication_factor.is_some() {
-                warn_of_pending_groups(&session).await?;
-            }
             RebalanceCommand::Status
         }
     };
@@ -82,10 +80,19 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
     };
 
     let response = session.client.call(request).await?;
+    let mut incomplete = None;
+    if matches!(command, RebalanceCommand::Status) && !waits {
+        incomplete = incomplete_groups(&session.client.call(status::request()).await?.read()?);
+    }
+
     session.output.response(&response, || match command {
         RebalanceCommand::Status => {
             let plan: Received<RebalanceView> = response.read()?;
-            Ok(format!("Replication factor: {}\n{}", plan.view.replication_factor, render(&plan)))
+            Ok(format!(
+                "Replication factor: {}\n{}",
+                plan.view.replication_factor,
+                render(&plan, incomplete.as_deref())
+            ))
         }
         RebalanceCommand::Pause => Ok(state(true).to_owned()),
         RebalanceCommand::Resume => Ok(state(false).to_owned()),
@@ -123,27 +130,22 @@ fn even_factor_warning(factor: usize) -> Option<String> {
     })
 }
 
-/// Warns about groups that do not have the requested number of voters yet. The plan is also empty while
-/// moves wait for a node that is down or full, and that must not look like success.
-async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
-    let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
-    let factor = cluster.replication_factor;
-
-    // The replication factor does not apply to group 0, which stores the cluster's metadata.
-    let pending = cluster.groups.iter().filter(|group| group.id != 0 && group.voters.len() != factor);
-    let pending: Vec<_> = pending.map(|group| group.id).collect();
-    if !pending.is_empty() {
-        let warning = format!(
-            "these groups do not have {factor} voters yet: {}; they will follow once their nodes are up and \
-             have free disk space",
-            ids(&pending)
-        );
-        warn(&warning);
+/// Describes the groups that lack a voter, or have one that is not caught up. The plan is also empty while
+/// they wait for a node that is down, full or has not joined, and that must not look like success.
+fn incomplete_groups(cluster: &ClusterView) -> Option<String> {
+    let mut by_reason: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+    for group in &cluster.groups {
+        if let Some(health) = group.health.as_ref().filter(|health| health.state != HealthState::Available) {
+            by_reason.entry(&health.reason).or_default().push(group.id);
+        }
     }
-    Ok(())
+
+    let lines: Vec<String> =
+        by_reason.iter().map(|(reason, groups)| format!("{}: {reason}", named("group", groups))).collect();
+    (!lines.is_empty()).then(|| lines.join("; "))
 }
 
-/// Resumes rebalancing, and waits until the plan is empty.
+/// Resumes rebalancing, and waits until the plan is empty and every group has all its voters, caught up.
 async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
 
@@ -153,20 +155,19 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     loop {
         let RebalanceView { next, settling, .. } =
             session.client.call(CliRequest::get(REBALANCE)).await?.read()?;
-        let step = match next.first() {
-            Some(first) => format!("group {}: {}", first.group, first.reason),
-            None if settling.is_empty() => return Ok(()),
-            None => {
+        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let step = match (next.first(), incomplete_groups(&cluster)) {
+            (Some(first), _) => format!("group {}: {}", first.group, first.reason),
+            _ if !settling.is_empty() => {
                 format!("waiting for {} to be up long enough to receive replicas", named("node", &settling))
             }
+            (None, Some(incomplete)) => {
+                format!("waiting for nodes to join, return or catch up; {incomplete}")
+            }
+            (None, None) => return Ok(()),
         };
 
-        // An error of this request is ignored: only the count of completed moves depends on it, and
-        // that count catches up at the next poll.
-        let cluster = session.client.call(status::request()).await;
-        if let Ok(cluster) = cluster.and_then(|response| response.read::<ClusterView>()) {
-            moves.observe(&next, &cluster.groups);
-        }
+        moves.observe(&next, &cluster.groups);
         progress.counter.set_done(moves.completed);
         // The plan omits nodes that started recently, so the total is unknown while there are such nodes.
         progress.counter.set_total(if settling.is_empty() { moves.completed + next.len() as u64 } else { 0 });
@@ -244,7 +245,7 @@ fn state(paused: bool) -> &'static str {
     }
 }
 
-fn render(plan: &Received<RebalanceView>) -> String {
+fn render(plan: &Received<RebalanceView>, incomplete: Option<&str>) -> String {
     let view = &plan.view;
     let mut text = format!("{}\n", state(view.paused));
     if !view.settling.is_empty() {
@@ -270,6 +271,10 @@ fn render(plan: &Received<RebalanceView>) -> String {
     }
 
     if view.next.is_empty() {
+        if let Some(incomplete) = incomplete {
+            return text
+                + &format!("No moves are planned, but not every group has all its voters ({incomplete}).\n");
+        }
         let is_complete =
             view.settling.is_empty() && view.leaderless.is_empty() && view.add_groups_in_seconds.is_none();
         return text + if is_complete { "The cluster is balanced.\n" } else { "No moves are planned.\n" };
@@ -299,7 +304,7 @@ mod tests {
 
     #[test]
     fn moves_are_shown_with_their_reasons() {
-        let render = |view: &RebalanceView| render(&Received { view: view.clone(), json: json!(view) });
+        let render = |view: &RebalanceView| render(&Received { view: view.clone(), json: json!(view) }, None);
         let mut view = RebalanceView {
             paused: true,
             replication_factor: 3,
