@@ -208,6 +208,21 @@ async fn scripts_handle_more_elements_than_the_lua_stack() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn error_codes_of_scripts_forge_no_lines_or_fields() {
+    let (cluster, mut redis) = start().await;
+    for error in [r"A\r\nrole:forged", r"B\nrole:forged", "C:forged=1,x", r"#\vforged"] {
+        eval(&mut redis, &format!("return {{err = '{error}'}}")).await;
+    }
+
+    let statistics = redis.call("INFO errorstats").await;
+    assert!(!statistics.contains("forged"), "{statistics}");
+    for line in ["errorstat_A:count=1", "errorstat_B:count=1", "errorstat_ERR:count=2"] {
+        assert!(statistics.contains(line), "{statistics}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn error_codes_of_scripts_do_not_grow_the_statistics() {
     let (cluster, mut redis) = start().await;
     eval(&mut redis, "return {err = ('X'):rep(1e5)}").await;

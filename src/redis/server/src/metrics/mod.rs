@@ -129,9 +129,12 @@ impl RespMetrics {
 
     fn count_if_error(&self, reply: &Value) -> bool {
         let Value::Error(text) = reply else { return false };
-        let code = text.split(' ').next().unwrap_or_default();
+        let code = text.split([' ', '\r', '\n']).next().unwrap_or_default();
         let mut errors = self.errors.lock();
-        let is_listed = code.len() <= RESP_ERROR_CODE_BYTES_MAX
+
+        // A script chooses its own code, which becomes part of a field's name in `INFO`.
+        let is_listed = (1..=RESP_ERROR_CODE_BYTES_MAX).contains(&code.len())
+            && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
             && (errors.len() < RESP_ERROR_CODES_MAX || errors.contains_key(code));
         *errors.entry(if is_listed { code } else { "ERR" }.to_owned()).or_default() += 1;
         true

@@ -58,7 +58,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         // Writing to a string cannot fail.
         let _ = write!(text, "{gap}# {name}\r\n");
         for line in &lines {
-            text.extend([line.as_str(), "\r\n"]);
+            // A value such as the zone or an error must not begin another line.
+            text.extend(line.chars().map(|character| if character.is_control() { ' ' } else { character }));
+            text.push_str("\r\n");
         }
     };
 
