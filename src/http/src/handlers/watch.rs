@@ -82,11 +82,11 @@ enum InvalidatedName {
 }
 
 impl InvalidatedName {
-    fn of(invalidation: &Invalidation) -> Self {
+    fn of(invalidation: &Invalidation, shows_tags: bool) -> Self {
         let name = String::from_utf8_lossy(invalidation.name()).into_owned();
         match invalidation {
             Invalidation::Prefix(..) => Self::Prefix(name),
-            Invalidation::Tag(..) => Self::Tag(name),
+            Invalidation::Tag(..) => Self::Tag(if shows_tags { name } else { String::new() }),
         }
     }
 }
@@ -270,8 +270,12 @@ impl WatchStream {
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
             let received_at = self.received_at;
             let namespace = self.namespace;
-            let write =
-                |out: &mut _, event: &_, cursor: &_| write_event(out, event, cursor, namespace, received_at);
+
+            // A tag may belong to any key of the namespace, and often contains a user's id.
+            let shows_tags = self.caller.may_read_all(namespace, b"");
+            let write = |out: &mut _, event: &_, cursor: &_| {
+                write_event(out, event, cursor, namespace, received_at, shows_tags)
+            };
             let text = timeout_at(until, self.watcher.next_text(write)).await;
 
             // Check for a deleted namespace after reading the events, because they may already belong to a
@@ -310,6 +314,7 @@ fn write_event(
     cursor: &WatchCursor,
     namespace: NamespaceId,
     received_at: Instant,
+    shows_tags: bool,
 ) -> serde_json::Result<()> {
     write!(out, "event: {}\nid: {cursor}", name(event)).map_err(serde_json::Error::io)?;
     if namespace != DEFAULT_NAMESPACE {
@@ -317,7 +322,7 @@ fn write_event(
     }
     out.extend(b"\ndata: ");
     match event {
-        WatchEvent::Changed(delivered) => write_change(out, delivered)?,
+        WatchEvent::Changed(delivered) => write_change(out, delivered, shows_tags)?,
         WatchEvent::Progress(known) => {
             let after = known.duration_since(received_at);
             let before = received_at.duration_since(*known);
@@ -348,7 +353,7 @@ fn name(event: &WatchEvent) -> &'static str {
     }
 }
 
-fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::Result<()> {
+fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange, shows_tags: bool) -> serde_json::Result<()> {
     let ChangeRecord { kind: what, version, time_ms, .. } = delivered.change();
     let key = match what {
         ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
@@ -359,7 +364,7 @@ fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::R
         }
         ChangeKind::Invalidated(invalidation, slots) => {
             let slots = slots.spans();
-            let name = Some(InvalidatedName::of(invalidation));
+            let name = Some(InvalidatedName::of(invalidation, shows_tags));
             return serde_json::to_writer(out, &InvalidatedSlots { slots, name, version: *version });
         }
         ChangeKind::AcquiredSlots(..) => {

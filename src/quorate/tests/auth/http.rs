@@ -1,6 +1,8 @@
 //! Authentication and token management over HTTP.
 
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use super::secret_of;
 use crate::support::{AuthCluster, eventually};
@@ -202,5 +204,36 @@ async fn token_gains_no_access_when_a_namespace_is_deleted() {
     secured.as_root("DELETE", "/v1/namespaces/pages", "").await.json(200);
     secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);
     secured.call(Some(&token), "GET", "/v1/kv/pages/a", "").await.problem(403, "forbidden");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_names_a_tag_only_to_a_user_that_may_read_all_keys() {
+    let secured = AuthCluster::single().await;
+    let (_, narrow) = secured.token("narrow", &["~user:* +@all -@admin db=default"]).await;
+    let (_, wide) = secured.token("wide", &["~* +@all -@admin db=default"]).await;
+
+    // Both watch the same keys, so the node could encode an event once for both.
+    let mut watches = Vec::new();
+    for (token, tag) in [(narrow, r#""tag":"""#), (wide, r#""tag":"secret""#)] {
+        let mut stream = TcpStream::connect(secured.cluster.servers[0].http).await.unwrap();
+        let request = format!(
+            "GET /v1/watch/default?prefix=user:&values=false&for=20s HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+
+        let mut lines = BufReader::new(stream).lines();
+        assert!(lines.next_line().await.unwrap().unwrap().contains("200"));
+        watches.push((lines, tag));
+    }
+
+    secured.as_root("POST", "/v1/invalidate", r#"{"ns":"default","tags":["secret"]}"#).await.json(200);
+    for (mut lines, tag) in watches {
+        let mut line = String::new();
+        while !line.contains(r#""tag":"#) {
+            line = lines.next_line().await.unwrap().expect("the invalidation is reported");
+        }
+        assert!(line.contains(tag), "{line}");
+    }
     secured.stop().await;
 }

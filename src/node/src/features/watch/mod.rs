@@ -301,7 +301,7 @@ impl Watcher {
 
     /// Waits like [`Self::next`] and returns the next events, encoded. `write` encodes one event and the
     /// cursor after it. Watchers of the same keys share the result, so it is usually called once for all of
-    /// them.
+    /// them. A result with an invalidation is not shared, because not every watcher may see its tag.
     ///
     /// # Errors
     /// Those of `write`.
@@ -310,7 +310,7 @@ impl Watcher {
         write: impl Fn(&mut Vec<u8>, &WatchEvent, &WatchCursor) -> Result<(), E>,
     ) -> Result<Bytes, E> {
         let first = self.next().await;
-        let shared = match &first {
+        let mut shared = match &first {
             WatchEvent::Changed(delivered)
                 if self.is_in_step && !self.watch.values && delivered.index == 0 =>
             {
@@ -326,6 +326,11 @@ impl Watcher {
         let mut next = Some(first);
         while let Some(event) = next {
             write(&mut out, &event, self.cursor())?;
+            if let WatchEvent::Changed(delivered) = &event
+                && matches!(delivered.change().kind, ChangeKind::Invalidated(..))
+            {
+                shared = None;
+            }
             next = self.next_ready();
         }
         let text = Bytes::from(out);
