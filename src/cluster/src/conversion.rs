@@ -10,6 +10,7 @@
 //! After a crash, the next start begins again at step 1 or at step 3.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use futures_util::future::join_all;
 use quorate_config::Config;
 use quorate_node::catalog::store::check_readable;
 use quorate_node::metadata::META_GROUP;
+use quorate_node::storage::file_modes::DIRECTORY_MODE;
 use quorate_node::storage::{IdentityFile, NodeIdentity};
 use quorate_primitives::blocking;
 use quorate_primitives::version::ClusterVersion;
@@ -123,7 +125,7 @@ async fn refuse_older_peers(config: &Config, net: Net, identity: &NodeIdentity) 
 fn try_on_copy(config: &Config, runtime: &Handle) -> anyhow::Result<()> {
     let copy = config.data_dir.join(TRIAL);
     remove_copy(&config.data_dir)?;
-    fs::create_dir(&copy)?;
+    fs::DirBuilder::new().mode(DIRECTORY_MODE).create(&copy)?;
     for name in ["node.json", "log", "snapshots"] {
         let original = config.data_dir.join(name);
         if original.try_exists()? {

@@ -15,6 +15,7 @@ use quorate_group::{
 use quorate_node::Node;
 use quorate_node::UserSettings;
 use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
+use quorate_node::storage::file_modes;
 use quorate_node::storage::{
     DirectoryLock, DiskMonitor, Generation, IdentityFile, NodeIdentity, Storage, free_bytes,
 };
@@ -106,6 +107,7 @@ impl ClusterNode {
         let start = async move {
             let Stores { log, snapshots, loads } =
                 open_stores(&config, in_cluster, snapshots, progress.clone()).await?;
+            file_modes::deny_others(&config);
             generation.advance();
             let generation = Some(generation);
             let disk = DiskMonitor::new(&config, Arc::new(free_bytes));

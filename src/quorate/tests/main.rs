@@ -19,6 +19,7 @@ mod invalid_values;
 mod json_output;
 mod liveness;
 mod loader_responses;
+mod local_users;
 mod lock_command;
 mod log_filter;
 mod memory_release;

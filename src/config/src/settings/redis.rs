@@ -35,7 +35,7 @@ pub(super) const UNIXSOCKETPERM: Setting = Setting {
     name: "unixsocketperm",
     value: "MODE",
     default: None,
-    help: "Octal file mode of --unixsocket, such as 770. Default: as the umask allows",
+    help: "Octal file mode of --unixsocket, such as 770. Default: as the umask allows, but no access for others",
     apply: |s, t| assign(&mut s.node.unixsocketperm, permissions(t)),
 };
 pub(super) const TIMEOUT: Setting = Setting {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -20,9 +21,14 @@ use quorate_transport::peer::DuplicatedNodes;
 use quorate_wal::SharedLog;
 use serde::{Deserialize, Serialize};
 
+use super::file_modes::{DIRECTORY_MODE, FILE_MODE};
 use crate::metadata::{BootstrapPlan, random_id};
 
 const FILE: &str = "node.json";
+/// A node's data in its directory. The identity is last.
+const NODE_DATA: [&str; 3] = ["log", "snapshots", FILE];
+/// How the name of the directory with a removed node's data begins.
+const SET_ASIDE_PREFIX: &str = "removed-node-";
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -505,7 +511,7 @@ impl IdentityFile {
     /// or the new file exists.
     fn replace_atomically(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
         let new = self.path.with_extension("new");
-        let mut file = File::create(&new)?;
+        let mut file = File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
         file.write_all(&serde_json::to_vec_pretty(identity)?)?;
         file.sync_all()?;
         fs::rename(&new, &self.path)?;
@@ -533,11 +539,11 @@ pub fn set_aside_removed_node(data_dir: &Path) -> anyhow::Result<Option<PathBuf>
     let Some(identity) = IdentityFile::read(data_dir)?.filter(|identity| identity.is_removed) else {
         return Ok(None);
     };
-    let aside = data_dir.join(format!("removed-node-{}", identity.node));
+    let aside = data_dir.join(format!("{SET_ASIDE_PREFIX}{}", identity.node));
     let move_files = || {
         create_durably(&aside)?;
         // The identity moves last, so that a new node never finds the log of the old one.
-        for name in ["log", "snapshots", FILE] {
+        for name in NODE_DATA {
             if data_dir.join(name).try_exists()? {
                 fs::rename(data_dir.join(name), aside.join(name))?;
                 File::open(&aside)?.sync_all()?;
@@ -550,13 +556,18 @@ pub fn set_aside_removed_node(data_dir: &Path) -> anyhow::Result<Option<PathBuf>
     Ok(Some(aside))
 }
 
+/// Returns whether a node has created the entry of this name in its data directory.
+pub(super) fn is_own_entry(name: &str) -> bool {
+    NODE_DATA.contains(&name) || name.starts_with(SET_ASIDE_PREFIX)
+}
+
 /// Creates `dir` and its missing parents. Syncs the directory entry even if it already exists, because its
 /// creator may have crashed before doing so. Losing the directory in a power failure would lose the node's
 /// votes.
 pub(super) fn create_durably(dir: &Path) -> std::io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let absent = dir.ancestors().take_while(|path| !path.exists()).count();
-    fs::create_dir_all(&dir)?;
+    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&dir)?;
     dir.ancestors().skip(1).take(absent.max(1)).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 

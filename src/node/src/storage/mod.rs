@@ -10,6 +10,7 @@ mod activity;
 mod directory_lock;
 mod disk_monitor;
 mod disk_usage;
+pub mod file_modes;
 mod frozen_views;
 mod generation;
 mod heap_gaps;

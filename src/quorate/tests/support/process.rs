@@ -19,7 +19,7 @@ pub(crate) struct Process {
     child: Child,
     command: Command,
     log: Log,
-    _dir: TempDir,
+    pub(crate) data_dir: TempDir,
 }
 
 /// The lines of a log so far.
@@ -70,7 +70,7 @@ impl Process {
             .unwrap();
         let log = Log::default();
         let (resp, http) = listen_addresses(child.stderr.take().unwrap(), log.clone());
-        Self { http, resp, child, command, log, _dir: dir }
+        Self { http, resp, child, command, log, data_dir: dir }
     }
 
     /// Kills the process, which must still be running, and starts it again with the same flags and data.

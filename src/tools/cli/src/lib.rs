@@ -33,6 +33,7 @@ mod node;
 mod online_config;
 mod operation;
 mod process_setup;
+mod process_title;
 mod program_name;
 mod rebalance;
 mod redis_commands;
@@ -187,6 +188,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Failure> {
     output::set_message_format(cli.global.output);
+    process_title::hide_secrets();
     let mut output = Output::new(cli.global.output);
 
     match cli.command {

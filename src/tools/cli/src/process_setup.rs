@@ -1,4 +1,5 @@
-//! Process setup: exit with the parent process, the open file limit, the allocator and runtime threads.
+//! Process setup: exit with the parent process, the umask, the open file limit, the allocator and runtime
+//! threads.
 
 use std::io;
 use std::thread::available_parallelism;
@@ -6,8 +7,10 @@ use std::thread::available_parallelism;
 use quorate_cli_io::error::Failure;
 use quorate_config::Config;
 use quorate_config::resource_plan::MemoryPlan;
+use quorate_node::storage::file_modes;
+use rustix::fs::Mode;
 use rustix::process::{
-    Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit, umask,
 };
 use tokio::runtime::{Builder, Runtime};
 use tracing::warn;
@@ -27,6 +30,12 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     }
     let detail = format!("process {parent} is not the parent of this one");
     Err(Failure::error("The parent process has exited", detail))
+}
+
+/// Denies other users all access to the files that this process creates, also to those of sled.
+pub(crate) fn restrict_umask() {
+    let others = Mode::from_raw_mode(file_modes::OTHERS);
+    umask(umask(others) | others);
 }
 
 /// Raises the open file limit to its maximum, and lowers the connection limits until they leave enough

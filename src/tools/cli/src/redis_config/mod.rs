@@ -48,6 +48,8 @@ pub(crate) struct FromRedisArgs {
 pub(crate) fn run_server() -> Result<(), Failure> {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = arguments.map_err(|_| invalid_config("an argument is not UTF-8"))?;
+    crate::process_title::hide_arguments();
+
     match arguments.first().map(String::as_str) {
         Some("-v" | "--version") => version_and_docs::version(Output::new(Format::Table)),
         Some("-h" | "--help") => Ok(Output::new(Format::Table).line(SERVER_HELP)?),

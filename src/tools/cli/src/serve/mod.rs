@@ -58,6 +58,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     // From now on, output that is not read is dropped, so that it cannot keep the node from reacting to
     // signals.
     output::drop_when_blocked();
+    process_setup::restrict_umask();
 
     // The settings can also come from the configuration of a Redis.
     let redis = sources.redis()?;
