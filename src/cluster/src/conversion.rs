@@ -24,16 +24,20 @@ use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::file_modes::DIRECTORY_MODE;
 use quorate_node::storage::{IdentityFile, NodeIdentity};
 use quorate_primitives::blocking;
+use quorate_primitives::time::ClusterTime;
 use quorate_primitives::version::ClusterVersion;
+use quorate_runtime::clock;
 use quorate_snapshots::SnapshotStore;
+use quorate_state::command::BatchBuilder;
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_wal::{Disk, FsDisk, SharedLog};
 use raft_store::version_1;
 use tokio::runtime::Handle;
 
-use crate::limits::PROBE_TIMEOUT;
+use crate::limits::{CONVERSION_WAIT_MAX, PROBE_TIMEOUT};
 use crate::recovery::OfflineNode;
-use crate::start::snapshot_limits;
+use crate::recovery::lost_wal::boot_id;
+use crate::start::{log_options, snapshot_limits};
 
 /// The subdirectory that has the copy during step 1.
 const TRIAL: &str = "conversion-trial";
@@ -51,6 +55,14 @@ pub(crate) async fn convert(
     }
 
     let has_begun = file.identity.format_version == ClusterVersion::NEWEST;
+    ensure!(
+        has_begun || config.cluster_version_max == ClusterVersion::NEWEST,
+        "the data directory has format {}, and its conversion to version {} cannot be rolled back, but \
+         --cluster-version-max is {}; take a backup with the old build, and remove that setting",
+        file.identity.cluster_version,
+        ClusterVersion::NEWEST,
+        config.cluster_version_max
+    );
     if !has_begun && config.accepts_peers {
         refuse_older_peers(config, net, &file.identity).await?;
     }
@@ -65,15 +77,17 @@ pub(crate) async fn convert(
         ensure!(SharedLog::exists(&dir.join("log"))?, "the log of {} is missing", dir.display());
         let log = FsDisk::lock(&dir.join("log"))?;
 
+        let mut remembered = ClusterTime::ZERO;
         if !has_begun {
             let tried = try_on_copy(&config, &runtime);
             remove_copy(dir)?;
-            tried.map_err(|error| {
+            remembered = tried.map_err(|error| {
+                let cause = format!("{error:#}").replace(&format!("{TRIAL}/"), "");
                 anyhow!(
                     "the data directory {} has format {from}, and was left unchanged, because a copy of it could \
-                     not be converted and read whole: {error:#}. The copy needs as much free disk space as the \
-                     directory takes. If that is not the cause, run the build that wrote it, or replace the node \
-                     with an empty one",
+                     not be converted and read whole: {cause}. If the disk is full, free twice as much space as the \
+                     directory takes. If a file is damaged, run the build that wrote it, or replace the node with \
+                     an empty one",
                     dir.display()
                 )
             })?;
@@ -83,9 +97,22 @@ pub(crate) async fn convert(
         convert_in_place(&config, dir, &log, &mut file)
             .with_context(|| format!("converting {}; the next start continues", dir.display()))?;
         tracing::info!("converted the data directory");
-        Ok(file)
+        anyhow::Ok((file, remembered))
     });
-    converted.await?
+
+    let (file, remembered) = converted.await??;
+    outlast_old_requests(remembered).await;
+    Ok(file)
+}
+
+/// Waits until the requests from before the conversion are no longer valid, if that is soon. Until then, the
+/// groups would also refuse a new request that states an earlier time.
+async fn outlast_old_requests(remembered: ClusterTime) {
+    let remaining = Duration::from_millis(remembered.as_ms().saturating_sub(clock::wall_ms().as_ms()));
+    if !remaining.is_zero() && remaining <= CONVERSION_WAIT_MAX {
+        tracing::info!(?remaining, "waiting until the requests from before the conversion have expired");
+        tokio::time::sleep(remaining).await;
+    }
 }
 
 /// Fails if a peer or a seed still runs an older build. Its cluster can serve with this node rolled back, but
@@ -122,7 +149,8 @@ async fn refuse_older_peers(config: &Config, net: Net, identity: &NodeIdentity) 
 }
 
 /// Converts a copy, and replays each of its groups. Opening the original would already change its files.
-fn try_on_copy(config: &Config, runtime: &Handle) -> anyhow::Result<()> {
+/// Returns the latest time that a group will remember.
+fn try_on_copy(config: &Config, runtime: &Handle) -> anyhow::Result<ClusterTime> {
     let copy = config.data_dir.join(TRIAL);
     remove_copy(&config.data_dir)?;
     fs::DirBuilder::new().mode(DIRECTORY_MODE).create(&copy)?;
@@ -138,25 +166,32 @@ fn try_on_copy(config: &Config, runtime: &Handle) -> anyhow::Result<()> {
     convert_in_place(config, &copy, &FsDisk::lock(&copy.join("log"))?, &mut file)?;
 
     runtime.block_on(async {
-        let node = OfflineNode::open(&copy).await?;
+        let node = OfflineNode::open_with(&copy, log_options(config, boot_id())).await?;
         let replayed = replay_all(&node).await;
         node.log.close()?;
         replayed
     })
 }
 
-async fn replay_all(node: &OfflineNode) -> anyhow::Result<()> {
+async fn replay_all(node: &OfflineNode) -> anyhow::Result<ClusterTime> {
     if let Some((group, why)) = node.unloadable_groups()?.first() {
         bail!("group {group}: {why}");
     }
 
+    let mut remembered = ClusterTime::ZERO;
     for group in node.groups() {
-        let map = node.replay(group, |_, _| ()).await.with_context(|| format!("group {group}"))?;
+        let mut map = node.replay(group, |_, _| ()).await.with_context(|| format!("group {group}"))?;
         if group == META_GROUP {
             check_readable(&map)?;
         }
+
+        // The group's first new entry expires the old idempotency records.
+        let mut first = BatchBuilder::new();
+        first.set_cluster_version(ClusterVersion::NEWEST);
+        map.apply(&first.finish(map.time_ms(), map.wall_ms()))?;
+        remembered = remembered.max(map.expired_requests_until_ms());
     }
-    Ok(())
+    Ok(remembered)
 }
 
 fn convert_in_place(
@@ -213,5 +248,21 @@ fn step_done(what: &str) {
     #[cfg(feature = "testing")]
     if std::env::var("KILL_CONVERSION_AT_STEP").is_ok_and(|fatal| fatal == step.to_string()) {
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn converted_node_waits_only_for_requests_that_expire_soon() {
+        for (ahead_seconds, waited_seconds) in [(0, 0..=0), (30, 20..=30), (3600, 0..=0)] {
+            let began = Instant::now();
+            outlast_old_requests(ClusterTime::from_ms(clock::wall_ms().as_ms() + ahead_seconds * 1000)).await;
+            assert!(waited_seconds.contains(&began.elapsed().as_secs()), "{ahead_seconds}");
+        }
     }
 }

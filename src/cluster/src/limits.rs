@@ -372,3 +372,7 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest time for which a converted node waits until earlier requests have expired. It covers the usual
+/// timeouts of clients. For a later time, the cluster time is advanced instead.
+pub(crate) const CONVERSION_WAIT_MAX: Duration = Duration::from_secs(60);

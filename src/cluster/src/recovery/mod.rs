@@ -45,6 +45,11 @@ impl OfflineNode {
     /// # Errors
     /// If the directory does not belong to a cluster node or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
+        // With another boot id, the log would assume that a power loss has taken its unsynced entries.
+        Self::open_with(data_dir, WalOptions { boot_id: boot_id(), ..WalOptions::default() }).await
+    }
+
+    pub(crate) async fn open_with(data_dir: &Path, options: WalOptions) -> anyhow::Result<Self> {
         let identity = IdentityFile::read(data_dir)?;
         let identity =
             identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
@@ -57,8 +62,6 @@ impl OfflineNode {
         );
         let log_of = data_dir.to_owned();
         let snapshots_of = data_dir.join("snapshots");
-        // With another boot id, the log would assume that a power loss has taken its unsynced entries.
-        let options = WalOptions { boot_id: boot_id(), ..WalOptions::default() };
         let log = blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, options)));
         let log = log.await??;
         let snapshots = blocking::run(move || SnapshotStore::open(snapshots_of)).await??;

@@ -80,7 +80,8 @@ impl ClusterClock {
         if let Some(lag_ms) = self.metadata.update(raise).await? {
             tracing::warn!(
                 lag_ms,
-                "advanced the cluster time to a time that a group remembers; the clock of a node has been wrong"
+                "advanced the cluster time to a time that a group remembers; the clock of a node has been wrong, or \
+                 the data directories were just converted"
             );
         }
         self.metadata.refresh().await.map(drop)

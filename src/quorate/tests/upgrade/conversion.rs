@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use quorate_primitives::version::ClusterVersion;
 use serde_json::Value;
 
 use super::fixture_cluster::{FixtureCluster, assert_replicas_are_equal};
@@ -90,6 +91,13 @@ async fn directory_is_not_converted_while_an_older_peer_responds() {
     let peer = cluster.machine.address(PRODUCTION[1]);
     refuse_as_version_1(&peer).await;
     assert_refused_unchanged(&cluster, &format!("the peer at {peer} runs version 1")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_is_not_converted_if_the_operator_expects_a_rollback() {
+    let mut cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
+    cluster.machine.flags.push(format!("--cluster-version-max={}", ClusterVersion::PREVIOUS));
+    assert_refused_unchanged(&cluster, "cannot be rolled back").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

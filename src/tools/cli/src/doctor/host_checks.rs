@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_cli_io::text_format::format_bytes;
 use quorate_config::limits::RESP_CONNECTIONS_DEFAULT;
 use quorate_config::resource_plan::VOLUME_BYTES_MIN;
-use quorate_node::storage::free_bytes;
+use quorate_node::storage::{IdentityFile, free_bytes};
 use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
@@ -32,8 +32,13 @@ pub(super) fn examine(dir: &Path) -> Vec<Finding> {
 
 /// Checks that this version can read the data directory. A new directory has no format yet.
 fn data_format(dir: &Path) -> Option<Finding> {
-    match quorate_node::stored_node(dir) {
+    match IdentityFile::read(dir) {
         Ok(None) => None,
+        Ok(Some(identity)) if identity.needs_conversion() => Some(Finding::passed(
+            "format",
+            "the next start converts the data directory, which needs a stop of all nodes and free space of twice \
+             its size, and cannot be rolled back",
+        )),
         Ok(Some(_)) => Some(Finding::passed("format", "this version can read the data directory")),
         Err(error) => {
             let remedy = "run the version that wrote the directory, or replace the node with an empty one";
