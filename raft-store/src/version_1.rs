@@ -43,7 +43,7 @@ pub fn mark_snapshots(store: &SnapshotStore, mut marked: impl FnMut()) -> Result
         }
         let new = writer.finish(old.metadata().clone())?;
 
-        // The store deletes the old snapshot only if nobody reads it.
+        // The store deletes the old snapshot only if it has no reader.
         drop(old);
         store.commit(&new)?;
         marked();

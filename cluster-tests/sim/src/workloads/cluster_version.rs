@@ -1,5 +1,5 @@
 //! Watches the cluster version rise during the faults (`Plan::raises_version`). It must not take effect
-//! anywhere while a member could still be rolled back, and must reach every replica once nobody holds it
+//! anywhere while a member could still be rolled back, and must reach every replica once no node holds it
 //! back.
 
 use std::collections::BTreeSet;

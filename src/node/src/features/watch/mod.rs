@@ -322,6 +322,7 @@ impl Watcher {
             while self.next_ready().is_some() {}
             return Ok(text.clone());
         }
+
         let mut out = Vec::new();
         let mut next = Some(first);
         while let Some(event) = next {
@@ -333,6 +334,7 @@ impl Watcher {
             }
             next = self.next_ready();
         }
+
         let text = Bytes::from(out);
         // Another watcher may have cached its encoding of the batch first; both are valid.
         shared.map(|batch| batch.text.set(text.clone()));
