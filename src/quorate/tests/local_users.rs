@@ -11,7 +11,7 @@ const PASSWORD: &str = "password-in-the-arguments";
 
 fn start_with_umask_022() -> Process {
     let any = "127.0.0.1:0";
-    let mut command = Command::new("sh");
+    let mut command = Command::new("/bin/sh");
     command
         .args(["-c", r#"umask 022; exec "$0" "$@""#, env!("CARGO_BIN_EXE_quorate")])
         .args(["serve", "--resp-cluster=none", "--http", any, "--peer", any, "--resp", any])
