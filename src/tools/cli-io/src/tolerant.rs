@@ -4,7 +4,7 @@
 //! types therefore stay strict, and the tolerance is a property of this reader:
 //!
 //! - A missing field gets the empty value of its type: `None`, zero, false, or an empty text or list.
-//! - An enum's missing or unknown value becomes its variant `unknown`, or else its [stand-in](STAND_INS).
+//! - An enum's missing or unknown value becomes its variant `unknown`, or else its entry in `STAND_INS`.
 //! - A value of the wrong type is still an error, and so is a response that has none of the expected fields.
 //!
 //! Never send such a value back, or print it as JSON. [`Received`] keeps the original for that.
