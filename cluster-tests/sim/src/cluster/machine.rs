@@ -71,7 +71,8 @@ pub(crate) struct Machine {
     /// Two alternative settings of the heartbeat interval and the two election timeouts, in ms. Each new
     /// process gets one of them at random.
     pub(crate) timings_ms: Option<[[u64; 3]; 2]>,
-    /// Whether each new process chooses at random if it holds the cluster version back. The first one does.
+    /// Whether each new process chooses at random if it holds the cluster version back. The first process
+    /// of node 1 does.
     pub(crate) varies_version_max: bool,
     is_disk_full: bool,
     process_state: ProcessState,
@@ -131,7 +132,7 @@ impl Machine {
         }
 
         if self.varies_version_max {
-            let holds = self.starts == 1 || self.random.random_bool(0.1);
+            let holds = self.starts == 1 && self.number == 1 || self.random.random_bool(0.15);
             let version_max = if holds { ClusterVersion::PREVIOUS } else { ClusterVersion::NEWEST };
             self.config.cluster_version_max = version_max;
             self.trace.event(format!("node {} allows cluster version {version_max}", self.number));
