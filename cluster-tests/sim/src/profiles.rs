@@ -447,7 +447,8 @@ impl Plan {
                     Fault::Snapshot,
                     Fault::MoveSlots,
                     Fault::MoveSlots,
-                    Fault::Replace,
+                    // A lost node holds the version back until it is removed, which may not happen.
+                    if seed.0 % 4 == 3 { Fault::Replace } else { Fault::Halves },
                 ],
                 fault_interval_ns: 600 * MS,
                 fault_duration_ns: 200 * MS,
