@@ -145,7 +145,7 @@ class Quorate(System):
                 f"{self.configuration.program} serve --id {node} --data-dir data --seeds {seeds}"
                 f" --bootstrap-expect {len(self.hosts)}"
                 f" --http {host}:{self.HTTP_PORT} --peer {host}:{self.PEER_PORT} --resp {host}:{self.RESP_PORT}"
-                f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes"
+                f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes --protected-mode no"
             )
             self.servers.append(machine.start("quorate", *command.split(), *self.configuration.flags))
         self.wait_until("the start", lambda: self.replicated() and self.balanced_leaders())

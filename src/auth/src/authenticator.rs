@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use quorate_config::Secret;
+use quorate_config::{ProtectedMode, Secret};
 use quorate_primitives::time::{BootTime, GroupTime, UnixTime};
 use quorate_runtime::rate_limit::RateLimiter;
 use tokio::sync::watch;
@@ -34,6 +34,7 @@ use crate::limits::USERS_UNCONFIRMED_MAX;
 use crate::login_limiter::Limiter;
 use crate::metrics::{AuthMetrics, GuardedProtocol};
 use crate::password::{Digest, token_id};
+use crate::protected_mode::AddressFilter;
 use crate::registry::UserRegistry;
 use crate::user::{DEFAULT_USER, User};
 
@@ -72,6 +73,10 @@ pub struct AuthenticatorOptions {
     /// Until the first confirmation, a registry without `default` is then not taken as proof that no
     /// password is needed.
     pub expects_changed_default: bool,
+    /// The setting `protected-mode`.
+    pub protected_mode: ProtectedMode,
+    /// Whether clients must present a certificate (`--tls-client-auth required`).
+    pub requires_certificates: bool,
     /// The setting `acl-pubsub-default`.
     pub has_all_channels: bool,
     /// The setting `acllog-max-len`.
@@ -105,6 +110,7 @@ pub struct Authenticator {
     requires_passwords: bool,
     expects_changed_default: bool,
     allows_guessing: bool,
+    addresses: AddressFilter,
     has_all_channels: AtomicBool,
     known: ArcSwap<KnownUsers>,
     /// A copy of `known.generation`. Every batch of commands reads it to find out whether its caller is
@@ -147,6 +153,7 @@ impl Authenticator {
             requires_passwords: options.requires_passwords,
             expects_changed_default: options.expects_changed_default,
             allows_guessing: options.allows_guessing,
+            addresses: AddressFilter::new(options.protected_mode, options.requires_certificates),
             has_all_channels: options.has_all_channels.into(),
             known: ArcSwap::from_pointee(known),
             generation: AtomicU64::new(0),
@@ -303,6 +310,23 @@ impl Authenticator {
         };
 
         self.check_current(&caller, now).map(|()| caller)
+    }
+
+    /// Applies protected mode to a client that has just been accepted as `caller`, with or without
+    /// credentials. `now` is called only for a public address.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`] if the caller is a `default` without a password, and its address is refused.
+    #[inline]
+    pub fn check_address(
+        &self,
+        caller: &Caller,
+        from: IpAddr,
+        protocol: GuardedProtocol,
+        now: impl FnOnce() -> BootTime,
+    ) -> Result<(), Denied> {
+        let is_anonymous = caller.accepts_any_password() && caller.name() == DEFAULT_USER;
+        if is_anonymous { self.addresses.check(from, protocol, now) } else { Ok(()) }
     }
 
     /// Returns the caller for the application that embeds this node. It is an administrator, and no

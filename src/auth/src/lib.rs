@@ -5,9 +5,9 @@
 //! with a generated password. Quorate adds [`Right`]s, which no command category implies, and limits users
 //! to namespaces with Valkey's `db=` rule.
 //!
-//! The crate does no I/O, except that [`root_token`] reads one file, and that [`audit`] writes log lines and
-//! has a timer. Elsewhere the time and random numbers are passed in as arguments, and the node supplies the
-//! replicated [`UserRegistry`]. Guarantees:
+//! The crate does no I/O, except that [`root_token`] reads one file, that protected mode lists the network
+//! interfaces, and that [`audit`] writes log lines and has a timer. Elsewhere the time and random numbers are
+//! passed in as arguments, and the node supplies the replicated [`UserRegistry`]. Guarantees:
 //! - Checking a request needs no network round trip.
 //! - Only the hash of a password is stored. It is compared in constant time and never appears in `Debug`
 //!   output.
@@ -25,6 +25,7 @@ pub mod limits;
 mod login_limiter;
 mod metrics;
 mod password;
+mod protected_mode;
 mod registry;
 pub mod root_token;
 mod rule_error;

@@ -19,6 +19,8 @@ pub const TOKEN_BYTES_MAX: usize = 512;
 /// How long a node that cannot reach the meta group keeps accepting the users it knows. Under any failure, a
 /// deleted user or a former password is accepted for at most this long.
 pub const USERS_UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
+/// How long protected mode reuses its list of the machine's subnets.
+pub const OWN_SUBNETS_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum burst of failed authentication attempts from one address.
 pub const AUTH_FAILURES_MAX: u64 = 20;
 /// The interval at which the count of an address's failed authentication attempts decreases by one.

@@ -16,6 +16,7 @@ pub mod log_filter;
 pub mod namespace;
 pub mod node_defaults;
 pub mod online;
+mod protected_mode;
 pub mod read_consistency;
 pub mod resource_plan;
 mod secret;
@@ -29,6 +30,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 pub use error::ConfigError;
+pub use protected_mode::ProtectedMode;
 use quorate_primitives::NodeId;
 use quorate_primitives::version::ClusterVersion;
 pub use read_consistency::{Consistency, ParseConsistencyError};
@@ -146,8 +148,8 @@ pub struct Config {
     pub auth_lockout: bool,
     /// The number of entries that `ACL LOG` keeps.
     pub acllog_max_len: usize,
-    /// Whether Redis clients of other machines are refused while the `default` user needs no password.
-    pub protected_mode: bool,
+    /// The clients that are accepted while the `default` user needs no password.
+    pub protected_mode: ProtectedMode,
     /// Whether `/metrics` needs no authentication.
     pub metrics_open: bool,
     /// Host names that HTTP clients may use for this node besides its own, in lower case. `*.example` stands
@@ -273,7 +275,7 @@ impl Default for Config {
             disabled_commands: Vec::new(),
             auth_lockout: true,
             acllog_max_len: 128,
-            protected_mode: false,
+            protected_mode: ProtectedMode::Private,
             metrics_open: false,
             allowed_hosts: Vec::new(),
             slow_log: 100,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::Setting;
 use super::parsers::{assign, host_names, number, text, yes_no};
-use crate::{ConfigError, Secret};
+use crate::{ConfigError, ProtectedMode, Secret};
 
 /// Defines a setting whose value is the path of a file, and which has no default.
 const fn file(
@@ -36,6 +36,17 @@ fn off_required(text: &str) -> Result<bool, ConfigError> {
         "off" => Ok(false),
         "required" => Ok(true),
         _ => yes_no(text).map_err(|_| ConfigError::new(format!("`{text}` is neither off nor required"))),
+    }
+}
+
+fn protected_mode(text: &str) -> Result<ProtectedMode, ConfigError> {
+    match yes_no(text) {
+        Ok(true) => Ok(ProtectedMode::Yes),
+        Ok(false) => Ok(ProtectedMode::No),
+        Err(_) if text == ProtectedMode::Private.name() => Ok(ProtectedMode::Private),
+        Err(_) => {
+            Err(ConfigError::new(format!("`{text}` is not a protected mode; expected yes, no or private")))
+        }
     }
 }
 
@@ -143,10 +154,11 @@ pub(super) const ACLLOG_MAX_LEN: Setting = Setting {
 };
 pub(super) const PROTECTED_MODE: Setting = Setting {
     name: "protected-mode",
-    value: "yes|no",
-    default: Some("no"),
-    help: "Refuse Redis clients of other machines while the user `default` needs no password",
-    apply: |s, t| assign(&mut s.node.protected_mode, yes_no(t)),
+    value: "yes|no|private",
+    default: Some("private"),
+    help: "While the user `default` needs no password, `private` refuses public addresses outside this machine's \
+         subnets, and `yes` also refuses the Redis clients of all other machines",
+    apply: |s, t| assign(&mut s.node.protected_mode, protected_mode(t)),
 };
 pub(super) const METRICS_OPEN: Setting = Setting {
     name: "metrics-open",

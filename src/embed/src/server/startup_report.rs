@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use quorate_auth::Now;
 use quorate_cluster::ClusterNode;
-use quorate_config::Config;
 use quorate_config::load::{Origin, RawSetting};
 use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_config::{Config, ProtectedMode};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_runtime::clock;
 use tokio::time::{Instant, sleep};
@@ -63,14 +63,15 @@ fn warn_without_password(node: &ClusterNode) {
     let config = node.config();
     let mut open = config.unauthenticated_listeners();
 
-    // Protected mode refuses remote Redis clients without a password, but does not cover HTTP.
-    open.retain(|(flag, _)| *flag == "--http" || !config.protected_mode);
+    // `protected-mode yes` refuses all remote Redis clients, but only the public ones of HTTP.
+    open.retain(|(flag, _)| *flag == "--http" || config.protected_mode != ProtectedMode::Yes);
     let Some(addresses) = addresses(&open) else { return };
     if node.authenticator().anonymous(Now::at(clock::wall_ms(), clock::boot_ms())).is_ok() {
-        warn!(
-            addresses,
-            "open to other machines without a password: any client that can reach these ports has access"
-        );
+        let clients = match config.protected_mode {
+            ProtectedMode::No => "any client that can reach these ports",
+            _ => "any client in a private network, in this machine's subnets or behind a proxy",
+        };
+        warn!(addresses, "open to other machines without a password: {clients} has access");
     }
 }
 

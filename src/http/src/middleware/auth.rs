@@ -45,7 +45,8 @@ pub(crate) fn admit(
     audit: Option<&RequestAudit>,
 ) -> Result<Option<Caller>, Box<Response>> {
     // The audit log also names a user that lacks the permission.
-    let authenticated = authenticate(node, request, access);
+    let authenticated =
+        authenticate(node, request, access).and_then(|caller| check_address(node, request, caller));
     if let (Some(audit), Ok(caller)) = (audit, &authenticated) {
         audit.set_user(caller);
     }
@@ -129,6 +130,14 @@ fn authenticate(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Res
         authenticator.audit_failed_login(user.as_deref(), &password, trace::client());
     }
     result
+}
+
+/// Applies protected mode. A request without a connection comes from this process.
+fn check_address(node: &ClusterNode, request: &Parts, caller: Caller) -> Result<Caller, Denied> {
+    if let Some(remote) = request.extensions.get::<Remote>() {
+        node.authenticator().check_address(&caller, remote.ip, GuardedProtocol::Http, clock::boot_ms)?;
+    }
+    Ok(caller)
 }
 
 /// The content of an `Authorization` header. It includes a secret, so this type does not implement `Debug`.

@@ -89,6 +89,8 @@ impl UserSettings {
             requires_passwords: config.auth,
             expects_changed_default: seeds.iter().any(|user| user.name() == DEFAULT_USER)
                 || config.data_dir.join(CHANGED_DEFAULT_FILE).exists(),
+            protected_mode: config.protected_mode,
+            requires_certificates: config.tls_client_auth,
             has_all_channels,
             log_max_len: config.acllog_max_len,
             allows_guessing: !config.auth_lockout,

@@ -147,8 +147,6 @@ pub(crate) struct Session {
     pub(crate) watched: WatchedKeys,
     /// The client's user, or `None` if the client has not authenticated.
     pub(crate) caller: Option<Caller>,
-    /// Whether protected mode refuses the client while the user `default` needs no password.
-    pub(crate) is_protected: bool,
     /// The connection's claim on its listener's limit. A session for an HTTP request has none.
     pub(crate) ticket: Option<Ticket>,
     /// The number of commands that the connection has processed.
@@ -211,7 +209,6 @@ impl Session {
             decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             seed: random::bits64(),
-            is_protected: config.protected_mode && !client.addr.ip().to_canonical().is_loopback(),
             client,
             listener_kind,
             namespace: DEFAULT_NAMESPACE,

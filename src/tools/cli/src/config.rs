@@ -188,7 +188,7 @@ pub(crate) fn as_toml(given: &RawSetting) -> Option<String> {
     Some(format!("{} = {value}\n", given.name))
 }
 
-/// The value name by which the list of settings marks a boolean setting.
+/// The start of the value name by which the list of settings marks a setting that can be switched on.
 const YES_NO: &str = "yes|no";
 
 /// The flags that were given on the command line, by name.
@@ -235,7 +235,11 @@ fn flag(setting: &'static Setting) -> Arg {
     let arg = Arg::new(setting.name).long(setting.name).value_name(setting.value).help(help);
     let arg = arg.visible_aliases(setting.redis_name());
     // A boolean flag given without a value means yes.
-    let arg = if setting.value == YES_NO { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
+    let arg = if setting.value.starts_with(YES_NO) {
+        arg.num_args(0..=1).default_missing_value("yes")
+    } else {
+        arg
+    };
     // clap also stores this value in the global flag of the same name, so their types must match.
     let arg = if setting.name == "timeout" { arg.value_parser(duration) } else { arg };
     if setting.name == "seeds" { arg.visible_alias("join") } else { arg }

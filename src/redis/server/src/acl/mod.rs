@@ -35,8 +35,6 @@ const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
 const NO_FLUSH: &str = "NOPERM the empty prefix would empty the database, and FLUSHDB is disabled";
 const RESERVED_CHANNEL: &str = "NOPERM this channel is reserved for Sentinel events";
-const PROTECTED: &str = "Quorate is running in protected mode, and the user `default` has no password, so it accepts only \
-    clients on the same machine. Set a password with requirepass, or start the node with protected-mode no";
 
 pub(crate) fn now(wall_ms: UnixTime) -> Now {
     Now::at(wall_ms, clock::boot_ms())
@@ -92,9 +90,7 @@ fn sign_in_anonymously(
     wall_ms: UnixTime,
 ) -> Result<Caller, Denied> {
     let caller = authenticator.anonymous(now(wall_ms))?;
-    if session.is_protected {
-        return Err(Denied::Forbidden(PROTECTED.into()));
-    }
+    authenticator.check_address(&caller, session.client.addr.ip(), GuardedProtocol::Resp, clock::boot_ms)?;
 
     // The ticket is the connection's place within the connection limits, which are also counted per user.
     if let Some(ticket) = &session.ticket {

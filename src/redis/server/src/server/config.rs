@@ -105,7 +105,7 @@ fn table(call: &Call<'_>) -> SettingTable {
         (POLICY, text(maxmemory_policy(call))),
         (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
-        ("protected-mode", text(if config.protected_mode { "yes" } else { "no" })),
+        ("protected-mode", text(config.protected_mode.name())),
         ("proto-max-bulk-len", config.value_max.to_string()),
         // The password cannot be shown, because only its hash is stored.
         (REQUIREPASS, text(if has_password { REDACTED } else { "" })),

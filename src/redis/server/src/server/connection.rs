@@ -87,7 +87,10 @@ fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<
     let authenticator = call.node.authenticator();
     let client = &call.session.client;
     let wall_ms = call.context.wall_ms;
-    let result = authenticator.authenticate(user, password, client.addr.ip(), acl::now(wall_ms));
+    let (from, now) = (client.addr.ip(), acl::now(wall_ms));
+    let result = authenticator.authenticate(user, password, from, now).and_then(|caller| {
+        authenticator.check_address(&caller, from, GuardedProtocol::Resp, || now.boot_ms).map(|()| caller)
+    });
     authenticator.count(GuardedProtocol::Resp, result.as_ref().err());
     if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {
         let denial = Denial::new("auth", "toplevel", b"AUTH", user.unwrap_or(DEFAULT_USER.as_bytes()));

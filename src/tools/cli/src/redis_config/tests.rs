@@ -60,7 +60,7 @@ fn defaults_are_those_of_redis_and_open_only_its_port() {
         config.unencrypted_listeners(),
         ["0.0.0.0:6379", "[::]:6379"].map(|address| ("--resp", address.parse().unwrap()))
     );
-    assert_eq!((config.maxmemory_policy, config.protected_mode), (EvictionPolicy::None, true));
+    assert_eq!((config.maxmemory_policy, config.protected_mode.name()), (EvictionPolicy::None, "yes"));
     assert_eq!(problems(&Config { peer: "0.0.0.0:7170".parse().unwrap(), ..config.clone() }).len(), 1);
     assert!(problems(&Config { seeds: vec!["a:1".into()], ..config })[0].contains("QUORATE_PEER"));
 }
