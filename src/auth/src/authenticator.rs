@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use crate::acl_log::AclLog;
 use crate::audit::AuditLog;
 use crate::caller::{Basis, Caller, Denied, SignIn, is_among};
+use crate::credentials::Credentials;
 use crate::limits::USERS_UNCONFIRMED_MAX;
 use crate::login_limiter::Limiter;
 use crate::metrics::{AuthMetrics, GuardedProtocol};
@@ -98,6 +99,9 @@ struct KnownUsers {
     by_id: BTreeMap<u64, Arc<User>>,
     /// The id of each user, by name.
     ids: BTreeMap<String, u64>,
+    /// The generation in which each user was last disabled, by id. A caller from before that generation is
+    /// invalid, even if the user has been enabled again.
+    disabled_in: BTreeMap<u64, u64>,
     /// The basis of a login as `default`, which determines whether that login needs a confirmed registry.
     default_basis: Basis,
     disabled_commands: Arc<[String]>,
@@ -119,6 +123,8 @@ pub struct Authenticator {
     /// The registry from which `known` was built. Its lock is held during updates, so that an older
     /// registry never replaces a newer one.
     registry: watch::Sender<UserRegistry>,
+    /// The credentials of the registry that `known` omits.
+    rejected: Mutex<Credentials>,
     /// The monotonic time of the request that a quorum last confirmed, in ms, or `NEVER`.
     confirmed_boot_ms: AtomicU64,
     /// The meta group's time minus the boot time, in ms. The initial value makes the meta group's time 0, so
@@ -143,6 +149,7 @@ impl Authenticator {
             generation: 0,
             by_id: BTreeMap::new(),
             ids: BTreeMap::new(),
+            disabled_in: BTreeMap::new(),
             default_basis,
             disabled_commands,
         };
@@ -158,6 +165,7 @@ impl Authenticator {
             known: ArcSwap::from_pointee(known),
             generation: AtomicU64::new(0),
             registry: watch::Sender::default(),
+            rejected: Mutex::default(),
             confirmed_boot_ms: AtomicU64::new(NEVER),
             meta_offset_ms: AtomicI64::new(i64::MIN),
             limiter: Mutex::default(),
@@ -193,6 +201,19 @@ impl Authenticator {
         });
     }
 
+    /// Makes this node reject these credentials, whatever the registry says, instead of those of the last
+    /// call.
+    pub fn reject(&self, credentials: &Credentials) {
+        self.registry.send_if_modified(|registry| {
+            let is_new = *self.rejected.lock() != *credentials;
+            if is_new {
+                self.rejected.lock().clone_from(credentials);
+                self.install(self.version(), registry);
+            }
+            is_new
+        });
+    }
+
     /// Records that a quorum confirmed the installed registry, in response to a request sent at
     /// `requested_boot_ms`.
     pub fn confirm(&self, requested_boot_ms: BootTime) {
@@ -220,17 +241,27 @@ impl Authenticator {
         } else {
             Basis::AssumedOpen
         };
-        let users = registry.all();
+
+        let users: Vec<User> =
+            registry.all().into_iter().map(|user| self.rejected.lock().remove_from(user)).collect();
+        let before = self.known.load();
+        let generation = before.generation + 1;
+        let disabled_in = users.iter().filter_map(|user| {
+            let is_disabled_now = before.by_id.get(&user.id())?.is_enabled() && !user.is_enabled();
+            Some((user.id(), if is_disabled_now { generation } else { *before.disabled_in.get(&user.id())? }))
+        });
+        let disabled_in = disabled_in.collect();
+
         self.rates.set(users.iter().filter_map(|user| Some((user.id(), user.operations_per_second?))));
         let ids = users.iter().map(|user| (user.name().to_owned(), user.id())).collect();
         let by_id = users.into_iter().map(|user| (user.id(), Arc::new(user))).collect();
-        let generation = self.known.load().generation + 1;
-        let disabled_commands = self.known.load().disabled_commands.clone();
+        let disabled_commands = before.disabled_commands.clone();
         self.known.store(Arc::new(KnownUsers {
             version,
             generation,
             by_id,
             ids,
+            disabled_in,
             default_basis,
             disabled_commands,
         }));
@@ -351,21 +382,37 @@ impl Authenticator {
     /// Returns an updated caller if the registry has changed since `caller` signed in, and otherwise
     /// `None`.
     ///
-    /// As in Redis, a client stays signed in when its user is disabled or gets another password.
+    /// As in Redis, a client stays signed in when its user gets another password.
     ///
     /// # Errors
-    /// `Denied::Invalid` if the user was deleted, or if the client was accepted on the assumption that
-    /// `default` needs no password, and the registry now shows otherwise.
+    /// `Denied::Invalid` if the user was deleted or disabled, or if the client was accepted on the assumption
+    /// that `default` needs no password, and the registry now shows otherwise.
     #[inline]
     pub fn refresh(&self, caller: &Caller) -> Result<Option<Caller>, Denied> {
         if caller.0.generation == self.generation.load(Acquire) || caller.0.basis == Basis::Root {
             return Ok(None);
         }
-        let fresh = self.known.load().caller(caller.id());
+        let known = self.known.load();
+        let fresh = known.caller(caller.id());
+        let fresh = if caller.0.survives_disabling {
+            fresh.map(|fresh| fresh.surviving_disabling())
+        } else {
+            fresh.filter(|_| known.disabled_in.get(&caller.id()).is_none_or(|at| *at <= caller.0.generation))
+        };
+
         // If the client was accepted only because this node did not yet know that a password is required, it
         // stays authenticated only if its user really needs none.
         let is_justified = |fresh: &Caller| caller.0.basis != Basis::AssumedOpen || self.is_open(fresh);
         fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
+    }
+
+    /// Completes once `caller` can no longer be [refreshed](Self::refresh).
+    pub async fn revocation_of(&self, caller: &Caller) {
+        let mut registry = self.subscribe();
+        while self.refresh(caller).is_ok() {
+            // The sender is a field of `self`, so it cannot have been dropped.
+            let _ = registry.changed().await;
+        }
     }
 
     /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only for a user
@@ -489,6 +536,12 @@ impl KnownUsers {
 
     fn sign_in(&self, user: &Arc<User>, basis: Basis) -> Caller {
         let disabled_commands = self.disabled_commands.clone();
-        Caller(Arc::new(SignIn { user: user.clone(), generation: self.generation, basis, disabled_commands }))
+        Caller(Arc::new(SignIn {
+            user: user.clone(),
+            generation: self.generation,
+            basis,
+            survives_disabling: false,
+            disabled_commands,
+        }))
     }
 }

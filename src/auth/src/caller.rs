@@ -76,13 +76,15 @@ pub struct Caller(pub(crate) Arc<SignIn>);
 
 /// The state behind a `Caller`. Each connection allocates its own, so that threads that clone their callers
 /// do not contend for one reference count.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct SignIn {
     pub(crate) user: Arc<User>,
     /// The authenticator's generation, a counter of its updates, when `user` was copied. If it has
     /// increased since, the copy may be outdated.
     pub(crate) generation: u64,
     pub(crate) basis: Basis,
+    /// Whether the client stays signed in if its user is disabled.
+    pub(crate) survives_disabling: bool,
     /// The commands that no user may run on this node.
     pub(crate) disabled_commands: Arc<[String]>,
 }
@@ -116,7 +118,24 @@ impl Caller {
     pub fn unchecked(user: User) -> Self {
         let user = Arc::new(user);
         let disabled_commands = Arc::default();
-        Self(Arc::new(SignIn { user, generation: 0, basis: Basis::Root, disabled_commands }))
+        Self(Arc::new(SignIn {
+            user,
+            generation: 0,
+            basis: Basis::Root,
+            survives_disabling: false,
+            disabled_commands,
+        }))
+    }
+
+    /// Returns a copy of the caller that stays signed in if its user is disabled. A connection has it while
+    /// it changes its own user, so that it can undo a mistake.
+    pub fn surviving_disabling(&self) -> Self {
+        Self(Arc::new(SignIn { survives_disabling: true, ..SignIn::clone(&self.0) }))
+    }
+
+    /// Reverses [`Self::surviving_disabling`].
+    pub fn subject_to_disabling(&self) -> Self {
+        Self(Arc::new(SignIn { survives_disabling: false, ..SignIn::clone(&self.0) }))
     }
 
     /// Returns whether the caller's commands need no check, because its user is unrestricted and no command

@@ -21,6 +21,7 @@ pub mod audit;
 mod authenticator;
 mod caller;
 mod command_rules;
+mod credentials;
 pub mod limits;
 mod login_limiter;
 mod metrics;
@@ -36,6 +37,7 @@ mod user;
 
 pub use authenticator::{Authenticator, AuthenticatorOptions, Now};
 pub use caller::{Caller, Denied};
+pub use credentials::{ConfiguredCredentials, Credentials};
 pub use metrics::GuardedProtocol;
 pub use password::{Digest, new_token};
 pub use registry::{ExpiryClocks, RegistryError, UserRegistry};

@@ -143,7 +143,7 @@ impl UserRegistry {
     }
 
     /// Replaces the users [of a file](Self::for_file) with others, on behalf of `caller`. As in Redis, a file
-    /// without `default` resets it.
+    /// without `default` resets it, but only if that does not open it to everyone.
     ///
     /// # Errors
     /// If the caller may not make one of the changes. The registry must then be discarded.
@@ -153,8 +153,10 @@ impl UserRegistry {
         mut users: Vec<User>,
         now: ExpiryClocks,
     ) -> Result<(), RegistryError> {
-        if self.users.contains_key(DEFAULT_USER) && !users.iter().any(|user| user.name() == DEFAULT_USER) {
-            users.push(User::redis_default());
+        if let Some(stored) = self.get(DEFAULT_USER)
+            && !users.iter().any(|user| user.name() == DEFAULT_USER)
+        {
+            users.push(if stored.is_open() { User::redis_default() } else { stored.clone() });
         }
         let mut dropped: Vec<String> = self.for_file().map(|user| user.name().to_owned()).collect();
         dropped.retain(|name| !users.iter().any(|user| user.name() == name));

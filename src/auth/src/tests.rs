@@ -291,6 +291,49 @@ fn client_that_got_in_before_the_first_confirmation_must_leave_if_there_is_a_pas
 }
 
 #[test]
+fn disabling_ends_earlier_logins_even_if_the_user_is_enabled_again() {
+    let authenticator = authenticator();
+    authenticator.confirm(BootTime::ZERO);
+    authenticator.update(1, registry(&[user("a", "on >x")]));
+    let earlier = sign_in(&authenticator, "a", "x", at(1)).unwrap();
+
+    authenticator.update(2, registry(&[user("a", "off >x")]));
+    let own = authenticator.refresh(&earlier.surviving_disabling()).unwrap().unwrap().subject_to_disabling();
+    authenticator.update(3, registry(&[user("a", "on >x")]));
+    assert_eq!(authenticator.refresh(&earlier).err(), Some(Denied::Invalid));
+    assert!(authenticator.refresh(&own).is_ok());
+
+    authenticator.update(4, registry(&[user("a", "off >x")]));
+    assert_eq!(authenticator.refresh(&own).err(), Some(Denied::Invalid));
+}
+
+#[test]
+fn credential_is_lost_until_it_returns_or_the_cluster_revokes_it() {
+    // The configured user before and after, the stored user, and whether a credential is lost.
+    for (before, after, stored, is_lost) in [
+        ("on >x", None, "on >x +get", true),
+        ("on >x", None, "off >x", true),
+        ("on nopass", None, "on nopass", true),
+        ("on >x >y", Some("on >y"), "on >x >y", true),
+        ("on >x", Some("off >x"), "on >x", true),
+        ("on >x", Some("off >x"), "off >x", false),
+        ("on >x", Some("on >x +get"), "on >x", false),
+        ("on >x", None, "on >y", false),
+        ("off >x", None, "on >x", false),
+    ] {
+        let before = [user("a", before)];
+        let mut credentials = ConfiguredCredentials::default();
+        credentials.configure(&before);
+        credentials.configure(after.map(|rules| user("a", rules)).as_slice());
+        credentials.forget_revoked(&registry(&[user("a", stored)]));
+        assert_eq!(!credentials.lost().is_empty(), is_lost, "{after:?} {stored}");
+
+        credentials.configure(&before);
+        assert!(credentials.lost().is_empty());
+    }
+}
+
+#[test]
 fn required_passwords_refuse_nopass() {
     let authenticator =
         Authenticator::new(AuthenticatorOptions { requires_passwords: true, ..Default::default() });

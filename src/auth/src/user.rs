@@ -217,6 +217,15 @@ impl User {
         }
     }
 
+    /// Removes the passwords with these hashes. `None` stands for the flag `nopass`.
+    pub(crate) fn remove_credentials(&mut self, credentials: &[Option<Digest>]) {
+        match &mut self.passwords {
+            Some(passwords) => passwords.retain(|digest| !credentials.contains(&Some(*digest))),
+            None if credentials.contains(&None) => self.passwords = Some(Vec::new()),
+            None => {}
+        }
+    }
+
     fn remove_password(&mut self, digest: Digest) -> Result<(), RuleProblem> {
         let at = self.passwords().iter().position(|known| *known == digest);
         self.passwords.get_or_insert_default().remove(at.ok_or(RuleProblem::UnknownPassword)?);

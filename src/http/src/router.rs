@@ -24,12 +24,13 @@ use quorate_cluster::Starting;
 use quorate_node::NameResolution;
 use quorate_node::deadline::Deadline;
 use quorate_telemetry::trace;
+use tokio::time::Instant;
 
 use crate::audit::{Coverage, RequestAudit};
 use crate::extract::Admitted;
 use crate::handlers::{health, routes};
 use crate::idempotency::{self, OverRateLimit};
-use crate::middleware::{auth, inputs};
+use crate::middleware::{auth, inputs, revocation};
 use crate::problem::{ApiError, ApiResult};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::{AppState, key_path};
@@ -154,7 +155,19 @@ impl Endpoint {
             None
         };
 
+        let waiter = query.get("wait").and_then(|_| caller.clone());
         parts.extensions.insert(Admitted { pattern, caller, query, deadline, body });
+        match waiter {
+            None => self.handle(app, parts, deadline).await,
+            Some(caller) => {
+                Box::pin(revocation::until_revoked(&app.node, &caller, self.handle(app, parts, deadline)))
+                    .await
+            }
+        }
+    }
+
+    async fn handle(self, app: &AppState, parts: &mut Parts, deadline: Instant) -> ApiResult {
+        let route = self.route;
         if !route.resolves_names {
             return Ok((route.handler)(parts, app).await);
         }

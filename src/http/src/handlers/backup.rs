@@ -3,7 +3,6 @@
 //! A large value goes to `POST /v1/import/{ns}/chunks` instead, one chunk at a time. Function libraries go to
 //! `POST /v1/import/{ns}/functions`.
 
-use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
@@ -28,6 +27,7 @@ use crate::AppState;
 use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, DataRequest, JsonBody, NamespacePath, OptionalJsonBody, RequestBody};
 use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
+use crate::middleware::revocation::revocable_body;
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
 use crate::route::RouteAccess::{Admin, Keys};
@@ -74,15 +74,14 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn backup(
     State(app): State<AppState>,
-    DataRequest { deadline, .. }: DataRequest,
+    DataRequest { caller, deadline, .. }: DataRequest,
     audit: RequestAudit,
     OptionalJsonBody(since): OptionalJsonBody<BackupHead>,
 ) -> ApiResult {
     audit.name("keys", if since.is_some() { "changed" } else { "all" });
     let backup = app.node.backups().start(since, deadline).await?;
-    let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
-        Some((Ok::<_, Error>(backup.next().await?), backup))
-    }));
+    let chunks = stream::unfold(backup, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
+    let body = revocable_body(&app.node, caller, chunks);
     Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response())
 }
 

@@ -260,11 +260,6 @@ impl WatchStream {
                 return Ok(None);
             }
             check_node(&self.node, self.key.as_ref())?;
-            if !self.is_permitted() {
-                let detail =
-                    "the user has changed, or its token is no longer valid; resume to be checked again";
-                return Err(Error::of_read(ErrorKind::Unauthenticated, detail));
-            }
 
             let next_check = now + WATCH_ENDS_WITHIN;
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
@@ -277,6 +272,13 @@ impl WatchStream {
                 write_event(out, event, cursor, namespace, received_at, shows_tags)
             };
             let text = timeout_at(until, self.watcher.next_text(write)).await;
+
+            // Check the user after the wait, because the events may be newer than its revocation.
+            if !self.is_permitted() {
+                let detail =
+                    "the user has changed, or its token is no longer valid; resume to be checked again";
+                return Err(Error::of_read(ErrorKind::Unauthenticated, detail));
+            }
 
             // Check for a deleted namespace after reading the events, because they may already belong to a
             // new namespace with the same database number.

@@ -9,6 +9,7 @@ pub(crate) mod cluster_id;
 pub(crate) mod csrf;
 pub(crate) mod inputs;
 pub(crate) mod linger;
+pub(crate) mod revocation;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 pub mod cluster_clock;
 pub mod functions;
+mod lost_credentials;
 pub(crate) mod name_resolution;
 pub mod namespaces;
 pub(crate) mod scripts;

@@ -19,8 +19,8 @@ use anyhow::Context as _;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::limits::TOKEN_SECRET_BYTES;
 use quorate_auth::{
-    Authenticator, AuthenticatorOptions, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext, RuleError,
-    User, UserRegistry, acl_file, new_token, root_token,
+    Authenticator, AuthenticatorOptions, Credentials, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext,
+    RuleError, User, UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_config::{Config, Secret};
 use quorate_primitives::blocking;
@@ -30,6 +30,7 @@ use quorate_state::command::{Condition, Content};
 use quorate_state::map::{Entry, Lookup};
 use tokio::time::sleep;
 
+use crate::catalog::lost_credentials::{CredentialFile, LostCredentials};
 use crate::catalog::store::{MetadataStore, parse, to_json, users_key};
 use crate::errors::{conflict, invalid_value, nothing_written};
 use crate::limits::{
@@ -60,6 +61,7 @@ pub struct UserSettings {
     options: AuthenticatorOptions,
     /// The users of the configuration, with which the registry is first filled (*seeded*).
     seeds: Vec<User>,
+    credentials: CredentialFile,
 }
 
 impl UserSettings {
@@ -83,11 +85,13 @@ impl UserSettings {
         let namespace = |name: &str| Some(assumed_namespace(name));
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
+        let credentials = CredentialFile::read(&config.data_dir, &seeds)?;
 
         let options = AuthenticatorOptions {
             root,
             requires_passwords: config.auth,
             expects_changed_default: seeds.iter().any(|user| user.name() == DEFAULT_USER)
+                || credentials.mentions(DEFAULT_USER)
                 || config.data_dir.join(CHANGED_DEFAULT_FILE).exists(),
             protected_mode: config.protected_mode,
             requires_certificates: config.tls_client_auth,
@@ -96,7 +100,7 @@ impl UserSettings {
             allows_guessing: !config.auth_lockout,
             disabled_commands: config.disabled_commands.clone(),
         };
-        Ok(Self { options, seeds })
+        Ok(Self { options, seeds, credentials })
     }
 }
 
@@ -139,12 +143,14 @@ pub struct Users {
     authenticator: Arc<Authenticator>,
     /// The users of this node's configuration.
     seeds: Vec<User>,
+    credentials: LostCredentials,
 }
 
 impl Users {
     pub(crate) fn new(config: Arc<Config>, metadata: Arc<MetadataStore>, settings: UserSettings) -> Self {
         let authenticator = Arc::new(Authenticator::new(settings.options));
-        Self { config, metadata, authenticator, seeds: settings.seeds }
+        let credentials = LostCredentials::new(settings.credentials, authenticator.clone());
+        Self { config, metadata, authenticator, seeds: settings.seeds, credentials }
     }
 
     pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
@@ -158,6 +164,7 @@ impl Users {
             tracing::debug!(%error, "failed to read the user registry");
             sleep(USERS_RETRY).await;
         }
+        self.warn_of_lost_credentials().await;
         let mut registry = self.authenticator.subscribe();
 
         // Whether `CHANGED_DEFAULT_FILE` has been written. The registry stores `default` only once it has
@@ -179,6 +186,18 @@ impl Users {
         }
     }
 
+    async fn warn_of_lost_credentials(&self) {
+        let users = self.credentials.get().await.lost().names().collect::<Vec<_>>().join(", ");
+        if !users.is_empty() {
+            tracing::warn!(
+                users,
+                "this node rejects the credentials of these users that its configuration has lost, although the \
+                 cluster still stores them. Restore the configuration, or revoke them on all nodes with ACL SETUSER \
+                 or ACL DELUSER"
+            );
+        }
+    }
+
     /// Applies the users of the configuration to the registry, and warns of those that differ in the
     /// cluster. Returns a fingerprint (a hash of the rules and passwords) of each configured user, which
     /// the caller passes as `previous` at the node's next start. Without `previous`, the users only seed a
@@ -196,6 +215,7 @@ impl Users {
             return Ok(record);
         }
 
+        self.record_credentials(&record).await?;
         let metadata = self.metadata.read_for_update().await?;
         let is_alone = metadata.nodes.len() == 1;
         let namespace = |name: &str| metadata.namespace(name).unwrap_or_else(|| assumed_namespace(name));
@@ -238,6 +258,21 @@ impl Users {
         Ok(record)
     }
 
+    /// Records the configured credentials, before the cluster gets them. A data directory from an older build
+    /// has only the `previous` fingerprints, but a stored user that matches one has the configured
+    /// credentials.
+    async fn record_credentials(&self, previous: &BTreeMap<String, String>) -> Result<()> {
+        let mut earlier = Credentials::default();
+        if !previous.is_empty() && !self.credentials.is_recorded().await {
+            let is_configured =
+                |user: &&User| user.is_enabled() && previous.get(user.name()) == Some(&user.fingerprint());
+            earlier = Credentials::of(self.list().await?.stored().filter(is_configured));
+        }
+
+        self.credentials.update(|credentials| credentials.remember(&earlier)).await;
+        Ok(())
+    }
+
     /// Reads the registry linearizably, and reports to the authenticator that it was current when the read
     /// began.
     async fn confirm(&self) -> Result<()> {
@@ -245,6 +280,7 @@ impl Users {
         if let Some(entry) = self.metadata.read_entry(users_key()).await? {
             self.learn(&entry)?;
         }
+        self.credentials.forget_revoked().await;
         if let Some(meta_time) = self.metadata.meta_time() {
             self.authenticator.set_meta_time(meta_time, clock::boot_ms());
         }
@@ -372,16 +408,37 @@ impl Users {
         let read = move || configured_users(&config, RuleContext { has_all_channels, namespace: &namespace });
         let users = blocking::run(read).await.map_err(|error| Error::internal(error.to_string()))?;
         let users = users.map_err(|error| invalid_value(format!("{error:#}; no user was changed")))?;
+
         let now = self.expiry_clocks();
-        self.change(|registry| registry.replace_all(caller, users.clone(), now).map_err(refusal)).await
+        self.change(|registry| registry.replace_all(caller, users.clone(), now).map_err(refusal)).await?;
+        self.reconfigure_credentials(&users).await;
+        Ok(())
     }
 
-    /// Writes the users to `file`.
+    /// Writes the users to `file`, which is this node's ACL file. Lost credentials are left out.
     ///
     /// # Errors
     /// Those of [`Self::list`], or `conflict` if the file cannot be written. The file is replaced atomically.
     pub async fn save_file(&self, file: &Path) -> Result<()> {
-        write_file(file.to_owned(), acl_file::format(self.list().await?.for_file())).await
+        let registry = self.list().await?;
+        let credentials = self.credentials.get().await;
+        let mut users: Vec<User> =
+            registry.for_file().filter_map(|user| credentials.for_file(user.clone())).collect();
+        write_file(file.to_owned(), acl_file::format(users.iter())).await?;
+
+        if let Some(password) = &self.config.requirepass {
+            acl_file::require_password(&mut users, password.expose().as_bytes());
+        }
+        self.reconfigure_credentials(&users).await;
+        Ok(())
+    }
+
+    /// Records that the configuration has these users now, while the node runs.
+    async fn reconfigure_credentials(&self, users: &[User]) {
+        self.credentials.update(|credentials| credentials.configure(users)).await;
+        if let Err(error) = self.confirm().await {
+            tracing::debug!(%error, "failed to read the user registry");
+        }
     }
 
     /// Returns a function that maps namespace names to numbers, from the latest metadata. Rules store the
@@ -463,7 +520,7 @@ fn refusal(error: RegistryError) -> Error {
 }
 
 /// Replaces a file atomically and durably. Only its owner may read it.
-async fn write_file(path: PathBuf, text: String) -> Result<()> {
+pub(super) async fn write_file(path: PathBuf, text: String) -> Result<()> {
     let write = move || {
         let temporary = path.with_extension(format!("{:016x}.tmp", random::bits64()));
         let replace = || {

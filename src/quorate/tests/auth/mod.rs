@@ -4,11 +4,13 @@ mod acl;
 mod audit;
 mod commands;
 mod diagnostics;
+mod disabled_users;
 mod endpoints;
 mod http;
 mod isolation;
 mod lifecycle;
 mod log_redaction;
+mod lost_credentials;
 mod redis;
 
 use std::io::Write;

@@ -1,10 +1,10 @@
 //! Access control for Redis connections: keeps each connection's user current, and refuses the commands
 //! that its [`rules`] do not allow.
 //!
-//! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection
-//! closes. Unless the user is unrestricted, a `Guard` then checks each command twice: by its arguments, and
-//! by the keys in its plan (the reads and writes into which it is translated). Error texts are those of
-//! Redis 7.0.
+//! The user is revalidated before each batch of commands. If it was deleted or disabled, or has expired, the
+//! connection closes. Unless the user is unrestricted, a `Guard` then checks each command twice: by its
+//! arguments, and by the keys in its plan (the reads and writes into which it is translated). Error texts are
+//! those of Redis 7.0.
 
 pub(crate) mod rules;
 

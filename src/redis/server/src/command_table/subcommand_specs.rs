@@ -25,13 +25,14 @@ pub(super) const ACL: &[Spec] = &[
         .differs("The hashes of passwords are omitted if the user holds more rights or databases than the caller."),
     Spec::help("server", "acl|help", "6.0.0"),
     server_spec("server", "acl|list", 2, "6.0.0", "List all users with their rules.").differs("As GETUSER."),
-    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file.").with(&[Property::WritesMetaGroup, Property::AllDatabases]),
+    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file.").with(&[Property::WritesMetaGroup, Property::AllDatabases])
+        .differs("A file without the user `default` does not open that user to everyone."),
     server_spec("server", "acl|log", -2, "6.0.0", "List this node's denied commands and failed logins.").with(&[Property::AllDatabases]),
     server_spec("server", "acl|save", 2, "6.0.0", "Write all users to this node's ACL file.").with(&[Property::AllDatabases])
         .differs("Not needed to keep them: the cluster stores its users."),
     server_spec("server", "acl|setuser", -3, "6.0.0", "Create or change a user.")
         .with(&[Property::WritesMetaGroup])
-        .differs("A user can grant only the rights and databases that it holds, and cannot alter a user who holds more."),
+        .differs("A user can grant only the rights and databases that it holds, and cannot alter a user who holds more. `off` closes the user's other connections."),
     server_spec("server", "acl|users", 2, "6.0.0", "List the names of all users."),
     server_spec("server", "acl|whoami", 2, "6.0.0", "Get the user of this connection."),
 ];

@@ -89,8 +89,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
         }
         (b"load", []) => {
             file()?;
-            users.load_file(&caller).await?;
-            enforce(call);
+            change_own_user(call, &caller, users.load_file(&caller)).await?;
             Value::OK
         }
         (b"log", [option]) if is_keyword(option, "reset") => {
@@ -120,9 +119,34 @@ fn caller(call: &mut Call<'_>) -> Result<Caller, Value> {
 
 async fn set_user(call: &mut Call<'_>, name: &[u8], rules: &[Bytes]) -> Result<(), Value> {
     let caller = caller(call)?;
-    call.node.users().set(&caller, name, rules).await?;
+    let change = call.node.users().set(&caller, name, rules);
+    if name == caller.name().as_bytes() {
+        return change_own_user(call, &caller, change).await;
+    }
+
+    change.await?;
     enforce(call);
     Ok(())
+}
+
+/// Makes a change that may disable the caller's own user. That closes only the user's other connections, so
+/// that an administrator who has disabled itself can undo it.
+async fn change_own_user(
+    call: &mut Call<'_>,
+    caller: &Caller,
+    change: impl Future<Output = quorate_api::error::Result<()>>,
+) -> Result<(), Value> {
+    call.session.sign_in(caller.surviving_disabling());
+    let changed = change.await;
+    enforce(call);
+
+    // If another client has disabled the user meanwhile, a failed change must not hide that.
+    let current = if changed.is_ok() { call.session.caller.as_ref() } else { Some(caller) };
+    if let Some(current) = current.map(Caller::subject_to_disabling) {
+        call.session.sign_in(current);
+        enforce(call);
+    }
+    Ok(changed?)
 }
 
 /// `CONFIG SET requirepass`: makes this the only password of the user `default`. An empty one removes the
@@ -142,7 +166,7 @@ fn enforce(call: &mut Call<'_>) {
 }
 
 /// Applies the current users to all connections, including idle ones that would not notice a change. Closes
-/// the connections of deleted users, and those with a subscription that is no longer allowed.
+/// the connections of deleted and disabled users, and those with a subscription that is no longer allowed.
 pub(crate) fn refresh_clients(shared: &RespShared) {
     let Some(node) = shared.node() else { return };
     for clients in [&shared.standalone, &shared.cluster] {
