@@ -59,6 +59,19 @@ def test_token_management(console):
     assert console.nodes[0].request("GET", "/v1/tokens")[1]["tokens"] == []
 
 
+def test_token_of_a_deleted_namespace(console) -> None:
+    node = console.nodes[0]
+    node.request("PUT", "/v1/namespaces/carts", {})
+    _, token = node.request("POST", "/v1/tokens", {"name": "carts-app", "allow": ["~* +@all db=carts"]})
+    node.request("DELETE", "/v1/namespaces/carts")
+
+    _, user = console.open(view="tokens")
+    user.wait_for_row(
+        "Tokens", "carts-app", lambda cells: "no access to carts" in cells[1] and "db=" not in cells[1], "marked"
+    )
+    node.request("DELETE", f"/v1/tokens/{token['id']}")
+
+
 def test_backup_schedule(console):
     page, user = console.open(view="backups")
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as location:

@@ -971,6 +971,11 @@ pub struct TokenView {
     /// The permissions, as rules of `ACL SETUSER`: one string for each selector (a set of rules for commands,
     /// keys, channels and namespaces), then one for each cluster-wide right, such as `admin`.
     pub allow: Vec<String>,
+    /// The names in the token's `db=` rules whose namespace was deleted, or did not exist when the rule was
+    /// set. `allow` omits them, because they give no access to a new namespace of that name. Absent if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dead_bindings: Vec<String>,
     /// When the token was created, as Unix time in ms.
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub created_ms: UnixTime,

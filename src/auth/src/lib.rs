@@ -42,5 +42,5 @@ pub use metrics::GuardedProtocol;
 pub use password::{Digest, new_token};
 pub use registry::{ExpiryClocks, RegistryError, UserRegistry};
 pub use rule_error::{RuleError, RuleProblem};
-pub use selector::{KeyAccess, RuleContext, Selector};
+pub use selector::{KeyAccess, RuleContext, Selector, UNBOUND_NAMESPACE};
 pub use user::{DEFAULT_USER, Right, User};

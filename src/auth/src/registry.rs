@@ -166,7 +166,8 @@ impl UserRegistry {
         for user in users {
             self.reclaim_for(user.name(), now);
             match self.get(user.name()) {
-                Some(_) if self.agrees_with(&user) => {}
+                // The selectors differ if a name belongs to another namespace now.
+                Some(earlier) if self.agrees_with(&user) && earlier.selectors() == user.selectors() => {}
                 Some(earlier) => self.put(caller, user.succeeding(earlier))?,
                 None => self.put(caller, user)?,
             }

@@ -17,6 +17,10 @@ use crate::rule_error::RuleProblem;
 /// The pattern that matches everything.
 const EVERY: &str = "*";
 
+/// The number for a name in a `db=` rule that no namespace has. Clients cannot use it, nor the numbers just
+/// below.
+pub const UNBOUND_NAMESPACE: NamespaceId = NamespaceId::MAX;
+
 /// The settings and names outside a rule that are needed to interpret it.
 #[derive(Clone, Copy)]
 pub struct RuleContext<'a> {
@@ -169,7 +173,7 @@ impl Selector {
         for name in names.split(',') {
             let number =
                 (context.namespace)(name).ok_or_else(|| RuleProblem::UnknownNamespace(name.to_owned()))?;
-            namespaces.insert(number, name.to_owned());
+            bind(&mut namespaces, number, name);
         }
         self.namespaces = Some(namespaces);
         Ok(())
@@ -177,7 +181,21 @@ impl Selector {
 
     pub(crate) fn renumber_namespaces(&mut self, namespace: &dyn Fn(&str) -> NamespaceId) {
         if let Some(namespaces) = &mut self.namespaces {
-            *namespaces = namespaces.values().map(|name| (namespace(name), name.clone())).collect();
+            for name in std::mem::take(namespaces).values() {
+                bind(namespaces, namespace(name), name);
+            }
+        }
+    }
+
+    /// Returns the number of each namespace to which the selector is limited, and the name that the rule
+    /// used.
+    pub(crate) fn bindings(&self) -> impl Iterator<Item = (NamespaceId, &str)> {
+        self.namespaces.iter().flatten().map(|(number, name)| (*number, name.as_str()))
+    }
+
+    pub(crate) fn remove_namespaces(&mut self, is_removed: impl Fn(NamespaceId) -> bool) {
+        if let Some(namespaces) = &mut self.namespaces {
+            namespaces.retain(|number, _| !is_removed(*number));
         }
     }
 
@@ -281,6 +299,15 @@ impl Selector {
         let names: Vec<&str> = self.namespaces.as_ref()?.values().map(String::as_str).collect();
         Some(if names.is_empty() { "resetdbs".to_owned() } else { format!("db={}", names.join(",")) })
     }
+}
+
+/// Adds a namespace to those of a rule. Each unbound name gets a number of its own, so that none replaces
+/// another.
+fn bind(namespaces: &mut BTreeMap<NamespaceId, String>, number: NamespaceId, name: &str) {
+    let is_free = |number: &NamespaceId| namespaces.get(number).is_none_or(|other| other == name);
+    let number =
+        if number == UNBOUND_NAMESPACE { (0..=number).rfind(is_free).unwrap_or(number) } else { number };
+    namespaces.insert(number, name.to_owned());
 }
 
 /// Returns whether a character would end a name or a rule in an ACL file.

@@ -242,6 +242,32 @@ impl User {
         user
     }
 
+    /// Returns the names in the user's *dead bindings*: the parts of `db=` rules that are bound to a number
+    /// for which `is_dead` holds, because no namespace has it. They allow nothing, even if the name is in
+    /// use.
+    pub fn dead_bindings(&self, is_dead: impl Fn(NamespaceId) -> bool) -> Vec<String> {
+        let dead = self.selectors.iter().flat_map(Selector::bindings).filter(|(number, _)| is_dead(*number));
+        let names: BTreeSet<&str> = dead.map(|(_, name)| name).collect();
+        names.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Returns a copy of the user without its [dead bindings](Self::dead_bindings), which has the rules that
+    /// are in effect. Rules must be shown in this form.
+    pub fn without_dead_bindings(&self, is_dead: impl Fn(NamespaceId) -> bool) -> Self {
+        let mut user = self.clone();
+        for selector in &mut user.selectors {
+            selector.remove_namespaces(&is_dead);
+        }
+        user
+    }
+
+    /// Replaces the selectors and the rights with those of `other`. The credentials and limits stay.
+    pub fn set_permissions_of(&mut self, other: &Self) {
+        self.selectors.clone_from(&other.selectors);
+        self.rights.clone_from(&other.rights);
+        self.is_unrestricted = other.is_unrestricted;
+    }
+
     /// Returns this user as the replacement for `earlier`. It inherits the id and the properties that no
     /// rule can express.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {

@@ -16,6 +16,12 @@ function expiry({ expires_ms: atMs }) {
   return atMs <= Date.now() ? '▲ expired' : format.moment(atMs);
 }
 
+/** @param {{allow: string[], dead_bindings?: string[]}} token */
+function permissions({ allow, dead_bindings: dead = [] }) {
+  const notes = dead.map((name) => `▲ no access to ${name}: bound to a deleted or missing namespace`);
+  return [...allow, ...notes].join('\n');
+}
+
 function revokeCell(token) {
   const node = el('button', { type: 'button', class: 'quiet', onclick: () => confirmRevoke(token) }, 'Revoke…');
   return { node, update: ({ name }) => setAttribute(node, 'aria-label', `Revoke the token ${name}…`) };
@@ -23,7 +29,7 @@ function revokeCell(token) {
 
 const COLUMNS = [
   { title: 'Name', header: true, text: ({ name }) => name },
-  { title: 'Permissions', wrap: true, make: () => textView(({ allow }) => allow.join('\n'), { class: 'code lines' }) },
+  { title: 'Permissions', wrap: true, make: () => textView(permissions, { class: 'code lines' }) },
   { title: 'Rate limit', number: true, text: ({ operations_per_second: rate }) => (rate ? `${format.count(rate)}/s` : '–') },
   { title: 'Created', text: (token) => (token.created_ms ? format.moment(token.created_ms) : '–') },
   { title: 'Expires', text: expiry },

@@ -68,6 +68,7 @@ const AUDITED: &[(&str, Coverage)] = &[
     ("takeSnapshot", Coverage::Each),
     ("transferLeader", Coverage::Each),
     ("unscheduleBackups", Coverage::Each),
+    ("updateToken", Coverage::Each),
     ("verifyCluster", Coverage::Each),
 ];
 

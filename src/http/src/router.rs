@@ -122,6 +122,13 @@ impl Endpoint {
 
             let mut response = self.serve(&app, &mut parts, body, caller).await.into_response();
 
+            if let Some(error) = response.extensions_mut().get_mut::<Error>()
+                && self.route.access == RouteAccess::Keys
+                && let Some(Admitted { caller: Some(caller), .. }) = parts.extensions.get()
+            {
+                auth::explain_refusal(&app.node, caller, error);
+            }
+
             // `charge_rate` has already counted a request that is over the rate limit as denied.
             if is_within_rate {
                 auth::count(&app.node, &response);

@@ -33,6 +33,7 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
+use crate::middleware::auth::explain_refusal;
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
@@ -258,7 +259,10 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
     // With an idempotency key, finished operations are parsed too, because a pending one may follow them.
     for (position, text) in texts.iter().enumerate() {
         if is_pending(position) || batch.idempotency.key.is_some() {
-            let operation = parse(batch.app, batch.caller, batch.query, text);
+            let mut operation = parse(batch.app, batch.caller, batch.query, text);
+            if let Err(error) = &mut operation {
+                explain_refusal(&batch.app.node, batch.caller, error);
+            }
             operations.push(Placed { operation, position, request: None });
             budget.yield_if_exhausted().await;
         }

@@ -1,5 +1,5 @@
-//! `/v1/tokens`: creates tokens, which are users with a generated password, and lists and deletes users of
-//! any kind.
+//! `/v1/tokens`: creates tokens, which are users with a generated password, and lists, updates and deletes
+//! users of any kind.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, Un
 use quorate_api::types::TokenView;
 use quorate_auth::User;
 use quorate_node::TokenRequest;
+use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;
@@ -38,6 +39,15 @@ struct TokenBody {
     /// operation.
     #[cfg_attr(test, schema(minimum = 1))]
     operations_per_second: Option<u64>,
+}
+
+/// The body of `PATCH /v1/tokens/{id}`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct TokenUpdate {
+    /// The permissions that replace all of the token's, in the same form as when a token is created.
+    allow: Vec<String>,
 }
 
 /// A newly created token. This is the only response that includes its secret.
@@ -83,6 +93,12 @@ pub(super) fn routes() -> Vec<HttpRoute> {
             .response(201, "The token was created", &[], &[(JSON, Schema::of::<TokenCreated<'static>>())])
             .link("showToken", r#"{"id": "$response.body#/id"}"#)
             .errors(&[InvalidValue, Conflict, OperationRunning]),
+        HttpRoute::patch("/v1/tokens/{id}", Admin, update)
+            .named("updateToken", "Replace a token's permissions")
+            .details("The secret, the expiry and the rate limit stay. A `db=` rule is bound to the namespaces that have its names now.")
+            .example(r#"{"allow": ["~* +@all -@admin -flushdb -flushall db=default"]}"#)
+            .returns::<TokenView>("The token")
+            .errors(&[InvalidValue, Conflict, OperationRunning]),
         HttpRoute::delete("/v1/tokens/{id}", Admin, delete)
             .named("deleteToken", "Delete a token, revoking its access")
             .returns::<TokenDeleted>("The token was deleted")
@@ -92,13 +108,14 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let users = admin.with_deadline(app.node.users().list()).await?;
-    json(&Tokens { tokens: users.stored().map(view).collect() })
+    let is_dead = admin.with_deadline(app.node.users().dead_numbers()).await?;
+    json(&Tokens { tokens: users.stored().map(|user| view(user, &is_dead)).collect() })
 }
 
 async fn show(State(app): State<AppState>, admin: AdminRequest, TokenPath(id): TokenPath) -> ApiResult {
     let users = admin.with_deadline(app.node.users().list()).await?;
     let token = users.stored().find(|user| id_of(user) == id).ok_or_else(unknown)?;
-    json(&view(token))
+    json(&view(token, admin.with_deadline(app.node.users().dead_numbers()).await?))
 }
 
 async fn create(
@@ -115,8 +132,23 @@ async fn create(
     let (token, secret) = admin.with_deadline(app.node.users().create_token(&admin.caller, request)).await?;
     audit.name("id", id_of(&token));
 
-    let created = TokenCreated { view: view(&token), token: secret.expose() };
+    let created = TokenCreated { view: view_of_new_rules(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
+}
+
+async fn update(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    audit: RequestAudit,
+    TokenPath(id): TokenPath,
+    JsonBody(TokenUpdate { allow }): JsonBody<TokenUpdate>,
+) -> ApiResult {
+    let number = u64::from_str_radix(&id, 16).ok().filter(|number| format!("{number:016x}") == id);
+    let updated = app.node.users().update_token(&admin.caller, number.ok_or_else(unknown)?, &allow);
+    let token = admin.with_deadline(updated).await?.ok_or_else(unknown)?;
+
+    audit.name("user", token.name());
+    json(&view_of_new_rules(&token))
 }
 
 async fn delete(
@@ -147,10 +179,16 @@ fn id_of(user: &User) -> String {
     format!("{:016x}", user.id())
 }
 
-fn view(user: &User) -> TokenView {
+/// Returns the view of a token whose rules have just been bound to existing namespaces.
+fn view_of_new_rules(user: &User) -> TokenView {
+    view(user, |_| false)
+}
+
+fn view(user: &User, is_dead: impl Fn(NamespaceId) -> bool) -> TokenView {
     let User { created_ms, expires_ms, operations_per_second, .. } = *user;
     let id = id_of(user);
     let name = user.name().to_owned();
-    let allow = user.permissions();
-    TokenView { id, name, allow, created_ms, expires_ms, operations_per_second }
+    let allow = user.without_dead_bindings(&is_dead).permissions();
+    let dead_bindings = user.dead_bindings(is_dead);
+    TokenView { id, name, allow, dead_bindings, created_ms, expires_ms, operations_per_second }
 }

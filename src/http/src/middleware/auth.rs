@@ -79,6 +79,13 @@ pub(crate) fn charge_rate(node: &ClusterNode, caller: Option<&Caller>, access: R
     Ok(())
 }
 
+/// Names the caller's dead bindings in an error that denies it a permission.
+pub(crate) fn explain_refusal(node: &ClusterNode, caller: &Caller, error: &mut Error) {
+    if error.kind == ErrorKind::Forbidden {
+        node.namespaces().explain_dead_bindings(caller, &mut error.detail);
+    }
+}
+
 /// Counts an admitted request as allowed, unless its handler has found that a permission is missing.
 pub(crate) fn count(node: &ClusterNode, response: &Response) {
     let error = response.extensions().get::<Error>().filter(|error| error.kind == ErrorKind::Forbidden);

@@ -258,6 +258,20 @@ impl Namespaces {
             || self.requests.router.metadata.with(|metadata| metadata.has_database(id)) == Some(true)
     }
 
+    /// Appends the [dead bindings](User::dead_bindings) of `user`, if it has any, to the text of a refusal.
+    pub fn explain_dead_bindings(&self, user: &User, refusal: &mut String) {
+        // The local copy of the metadata may not have a number yet that was assigned a moment ago.
+        let names =
+            user.dead_bindings(|id| !self.exists(id) && !(self.databases()..DATABASES_MAX).contains(&id));
+        if !names.is_empty() {
+            *refusal += &format!(
+                "; the user's rule db={} is bound to a namespace that was deleted or did not exist, and not to a new \
+                 one of that name; set the rules again with `quorate token update`",
+                names.join(",")
+            );
+        }
+    }
+
     /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.
     pub fn settings_of(&self, namespace: NamespaceId) -> NamespaceSettings {
         let Some(metadata) = self.metadata.get() else { return NamespaceSettings::default() };

@@ -20,7 +20,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::limits::TOKEN_SECRET_BYTES;
 use quorate_auth::{
     Authenticator, AuthenticatorOptions, Credentials, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext,
-    RuleError, User, UserRegistry, acl_file, new_token, root_token,
+    RuleError, UNBOUND_NAMESPACE, User, UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_config::{Config, Secret};
 use quorate_primitives::blocking;
@@ -107,7 +107,7 @@ impl UserSettings {
 /// Returns the number of a namespace without consulting the cluster. An unknown name gets a number that
 /// clients cannot use.
 fn assumed_namespace(name: &str) -> NamespaceId {
-    if name == "default" { DEFAULT_NAMESPACE } else { name.parse().unwrap_or(NamespaceId::MAX) }
+    if name == "default" { DEFAULT_NAMESPACE } else { name.parse().unwrap_or(UNBOUND_NAMESPACE) }
 }
 
 /// Returns a hash of each user's rules and passwords, by name.
@@ -312,6 +312,16 @@ impl Users {
         Ok(self.read().await.map_err(Error::without_outcome)?.0)
     }
 
+    /// Returns a test of whether no namespace has a number, for [`User::dead_bindings`]. It is valid for the
+    /// users that were read before this call.
+    ///
+    /// # Errors
+    /// As for [`Self::list`].
+    pub async fn dead_numbers(&self) -> Result<impl Fn(NamespaceId) -> bool + use<>> {
+        let metadata = self.metadata.refresh().await.map_err(Error::without_outcome)?;
+        Ok(move |number| !metadata.has_database(number))
+    }
+
     /// Applies the rules of `ACL SETUSER` to a user, which is created if necessary. An expired token with
     /// this name is replaced by a new user.
     ///
@@ -342,7 +352,6 @@ impl Users {
     /// exist although its password is lost.
     pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
         let TokenRequest { name, allow, expires_in, operations_per_second } = request;
-        let rules: Vec<&str> = allow.iter().flat_map(|rules| rules.split_ascii_whitespace()).collect();
         if operations_per_second == Some(0) {
             return Err(invalid_value("a token's rate limit must be at least 1 operation per second"));
         }
@@ -350,14 +359,7 @@ impl Users {
         let (user, token) = {
             let has_all_channels = self.authenticator.has_all_channels();
             let context = RuleContext { has_all_channels, namespace: &namespace };
-            let user = User::new(name.as_bytes(), random::bits64(), clock::wall_ms(), context);
-            let mut user = user.map_err(invalid_rule)?;
-            user.apply(&rules, context).map_err(invalid_rule)?;
-            if rules.is_empty() || user.accepts_any_password() || !user.passwords().is_empty() {
-                return Err(invalid_value(
-                    "a token needs rules such as `~* &* +@all`, and none for passwords",
-                ));
-            }
+            let mut user = user_with_permissions(&name, &allow, context)?;
             let token = new_token(user.id(), &secret_bytes());
             user.apply(&["on", &format!(">{}", token.expose())], context).map_err(invalid_rule)?;
             if let Some(lifetime) = expires_in {
@@ -378,6 +380,32 @@ impl Users {
         })
         .await?;
         Ok((user, token))
+    }
+
+    /// Replaces the permissions of the stored user with this id, and returns the user, or `None` if there is
+    /// none. Its passwords, expiry and rate limit stay, and its `db=` rules are bound to today's namespaces.
+    ///
+    /// # Errors
+    /// `invalid-value` if the rules are missing or are not permissions. Otherwise as for [`Self::set`].
+    pub async fn update_token(&self, caller: &User, id: u64, allow: &[String]) -> Result<Option<User>> {
+        let is_state =
+            |rule: &&str| ["on", "off", "resetpass"].iter().any(|state| rule.eq_ignore_ascii_case(state));
+        if let Some(rule) = split_rules(allow).find(is_state) {
+            return Err(invalid_value(format!("`{rule}` is not a permission; set it with ACL SETUSER")));
+        }
+
+        let namespace = self.namespace_numbers().await?;
+        let has_all_channels = self.authenticator.has_all_channels();
+        self.change(|registry| {
+            let Some(mut user) = registry.stored().find(|user| user.id() == id).cloned() else {
+                return Ok(None);
+            };
+            let context = RuleContext { has_all_channels, namespace: &namespace };
+            user.set_permissions_of(&user_with_permissions(user.name(), allow, context)?);
+            registry.put(caller, user.clone()).map_err(refusal)?;
+            Ok(Some(user))
+        })
+        .await
     }
 
     /// Deletes the users for which `is_selected` holds, or none of them. Returns their number.
@@ -415,15 +443,19 @@ impl Users {
         Ok(())
     }
 
-    /// Writes the users to `file`, which is this node's ACL file. Lost credentials are left out.
+    /// Writes the users to `file`, which is this node's ACL file. Lost credentials and dead bindings are
+    /// left out, because loading the file would revive them.
     ///
     /// # Errors
     /// Those of [`Self::list`], or `conflict` if the file cannot be written. The file is replaced atomically.
     pub async fn save_file(&self, file: &Path) -> Result<()> {
         let registry = self.list().await?;
+        let is_dead = self.dead_numbers().await?;
         let credentials = self.credentials.get().await;
-        let mut users: Vec<User> =
-            registry.for_file().filter_map(|user| credentials.for_file(user.clone())).collect();
+        let mut users: Vec<User> = registry
+            .for_file()
+            .filter_map(|user| credentials.for_file(user.without_dead_bindings(&is_dead)))
+            .collect();
         write_file(file.to_owned(), acl_file::format(users.iter())).await?;
 
         if let Some(password) = &self.config.requirepass {
@@ -505,6 +537,23 @@ fn encode_within_limit(registry: &mut UserRegistry, now: ExpiryClocks) -> Result
         bytes -= to_json(&token.name())?.len() + to_json(&token)?.len() + ":,".len();
     }
     to_json(registry)
+}
+
+fn split_rules(allow: &[String]) -> impl Iterator<Item = &str> {
+    allow.iter().flat_map(|rules| rules.split_ascii_whitespace())
+}
+
+/// Returns a new user without a password, which has the permissions of a token.
+fn user_with_permissions(name: &str, allow: &[String], context: RuleContext<'_>) -> Result<User> {
+    let rules: Vec<&str> = split_rules(allow).collect();
+    let mut user =
+        User::new(name.as_bytes(), random::bits64(), clock::wall_ms(), context).map_err(invalid_rule)?;
+    user.apply(&rules, context).map_err(invalid_rule)?;
+
+    if rules.is_empty() || user.accepts_any_password() || !user.passwords().is_empty() {
+        return Err(invalid_value("a token needs rules such as `~* &* +@all`, and none for passwords"));
+    }
+    Ok(user)
 }
 
 fn invalid_rule(error: RuleError) -> Error {

@@ -91,6 +91,7 @@ async fn http_actions_are_logged_with_their_objects() {
     let token_path = format!("/v1/tokens/{token}");
     let root_path = format!("/v1/tokens/{}", AuthProcess::ROOT);
     let id_path = format!("/v1/tokens/{id}");
+    let updated = format!("updateToken id={id} user=app ok");
     let deleted = format!("deleteToken id={id} user=app ok");
     for (method, path, body, line) in [
         ("PUT", "/v1/log", r#"{"filter":"off,quorate::audit=off"}"#, "changeLog node=1 ok"),
@@ -114,6 +115,7 @@ async fn http_actions_are_logged_with_their_objects() {
         ("POST", "/v1/redis", r#"["SHUTDOWN"]"#, "shutdown failed"),
         ("POST", "/v1/redis/pipeline", r#"[["SELECT",2],["FLUSHDB"]]"#, "flushdb db=2 ok"),
         ("POST", "/v1/redis/multi-exec", r#"[["FLUSHALL"],["FLUSHALL"]]"#, "flushall ok"),
+        ("PATCH", &id_path, r#"{"allow":["metrics"]}"#, &updated),
         ("DELETE", &token_path, "", "deleteToken id=(redacted) failed"),
         ("DELETE", &root_path, "", "deleteToken id=(redacted) failed"),
         ("DELETE", &id_path, "", &deleted),

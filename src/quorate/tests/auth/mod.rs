@@ -3,6 +3,7 @@
 mod acl;
 mod audit;
 mod commands;
+mod dead_bindings;
 mod diagnostics;
 mod disabled_users;
 mod endpoints;

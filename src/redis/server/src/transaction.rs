@@ -213,9 +213,8 @@ fn check_again(call: &Call<'_>, queued: &[(Context, &Frame)]) -> Result<(), Valu
     let user = caller.as_ref().map_err(acl::denied_reply)?;
     for (context, frame) in queued {
         if let Err(refusal) = acl::dry_run(user, context, frame) {
-            let authenticator = call.node.authenticator();
             let client = Some(&*call.session.client);
-            let guard = acl::Guard { authenticator, caller: &caller, client, is_in_transaction: true };
+            let guard = acl::Guard { node: call.node, caller: &caller, client, is_in_transaction: true };
             return Err(guard.refuse(user, &refusal, context.wall_ms));
         }
     }

@@ -14,6 +14,7 @@
 pub mod backup;
 mod bulk_writer;
 mod cutover;
+mod dead_bindings;
 pub mod first_start;
 mod functions;
 mod imported_keys;
@@ -209,6 +210,7 @@ impl Importer<'_> {
         backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
         backup::raise_versions(session, &names).await?;
         backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
+        dead_bindings::warn_about_tokens(session, &names).await;
 
         let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
         if args.hot_first {

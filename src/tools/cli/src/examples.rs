@@ -100,6 +100,7 @@ const EXAMPLES: &[Example] = &[
     ("Create a token for an application", "quorate token create --name web --allow '~* &* +@all -@admin -flushdb -flushall db=sessions'"),
     ("Create an admin token that expires", "quorate token create --name ops --allow admin --expires-in 30d"),
     ("List the tokens", "quorate token list"),
+    ("Replace the rules of a token, and keep its secret", "quorate token update web --allow '~* &* +@all -@admin -flushdb -flushall db=sessions'"),
     ("Revoke a token", "quorate token delete web"),
     ("Create a CA and certificates for three nodes", "quorate tls init certs --host 10.0.0.1 --host 10.0.0.2 --host 10.0.0.3"),
     ("Issue a certificate for a new node", "quorate tls issue certs node-4 --host 10.0.0.4"),

@@ -133,7 +133,7 @@ enum Subcommands {
     /// List, configure and delete namespaces
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
-    /// Create, list and delete access tokens
+    /// Create, list, update and delete access tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Show or change the log filter of a running node

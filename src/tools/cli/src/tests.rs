@@ -42,6 +42,7 @@ fn every_documented_command_parses() {
         "quorate rebalance --replication-factor 1 --yes",
         "quorate token create --name app --allow admin --allow -@all --expires-in 30d",
         "quorate token list --token-file f",
+        "quorate token update app --allow admin --allow -@all",
         "quorate token delete app --yes",
         "quorate log level",
         "quorate log level debug --node 2",

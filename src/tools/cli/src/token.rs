@@ -1,5 +1,5 @@
-//! `quorate token`: creates, lists and deletes access tokens. Each token belongs to a user of its own, so
-//! the list and the deletion also cover the other users.
+//! `quorate token`: creates, lists, updates and deletes access tokens. Each token belongs to a user of its
+//! own, so all but the creation also cover the other users.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use quorate_config::units;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock;
 
-const TOKENS: &str = "/v1/tokens";
+pub(crate) const TOKENS: &str = "/v1/tokens";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
@@ -37,6 +37,14 @@ pub(crate) enum TokenCommand {
     },
     /// List the tokens and the other users, without their passwords
     List,
+    /// Replace the rules of a token or another user; its secret stays valid
+    Update {
+        /// Id or name of the token
+        token: String,
+        /// The rules that replace all of the token's, as for `create`; repeatable
+        #[arg(long, value_name = "RULES", required = true, allow_hyphen_values = true)]
+        allow: Vec<String>,
+    },
     /// Delete a token or another user, which revokes its access
     Delete {
         /// Id or name of the token
@@ -60,6 +68,7 @@ pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<()
             create(session, &body).await
         }
         TokenCommand::List => list(session).await,
+        TokenCommand::Update { token, allow } => update(session, &token, &allow).await,
         TokenCommand::Delete { token, yes } => delete(session, &token, yes).await,
     }
 }
@@ -87,27 +96,38 @@ async fn list(mut session: ApiSession) -> Result<(), Failure> {
     session.output.response(&response, || Ok(table(&response.rows("tokens")?, clock::wall_ms())))
 }
 
+async fn update(mut session: ApiSession, id_or_name: &str, allow: &[String]) -> Result<(), Failure> {
+    let found = find(&session, id_or_name).await?;
+    let request = CliRequest::new(Method::PATCH, path_of(&found), Subject::Cluster);
+    let response = session.client.call(request.json(&serde_json::json!({ "allow": allow }))).await?;
+    session.output.response(&response, || Ok(format!("updated {}", found.id)))
+}
+
 async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<(), Failure> {
     let must_confirm = needs_confirmation(yes)?;
-    let tokens: Vec<TokenView> = session.client.call(CliRequest::get(TOKENS)).await?.rows("tokens")?;
-    let found =
-        tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
-            Failure::new(
-                Exit::NotFound,
-                "No such token",
-                format!("no token has the id or name `{id_or_name}`"),
-            )
-            .suggest_command("token list")
-        })?;
+    let found = find(&session, id_or_name).await?;
     if must_confirm {
         confirm(&format!("Token {} ({}) will be revoked.", found.id, found.name))?;
     }
-    let path = format!("{TOKENS}/{}", utf8_percent_encode(&found.id, NON_ALPHANUMERIC));
-    let response = session.client.call(CliRequest::new(Method::DELETE, path, Subject::Cluster)).await?;
+    let response =
+        session.client.call(CliRequest::new(Method::DELETE, path_of(&found), Subject::Cluster)).await?;
     session.output.response(&response, || Ok(format!("deleted {}", found.id)))
 }
 
-/// Returns a table with a line for each rule. Cells that would repeat the line above are left empty.
+async fn find(session: &ApiSession, id_or_name: &str) -> Result<TokenView, Failure> {
+    let tokens: Vec<TokenView> = session.client.call(CliRequest::get(TOKENS)).await?.rows("tokens")?;
+    tokens.into_iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
+        Failure::new(Exit::NotFound, "No such token", format!("no token has the id or name `{id_or_name}`"))
+            .suggest_command("token list")
+    })
+}
+
+fn path_of(token: &TokenView) -> String {
+    format!("{TOKENS}/{}", utf8_percent_encode(&token.id, NON_ALPHANUMERIC))
+}
+
+/// Returns a table with a line for each rule and each dead binding. Cells that would repeat the line above
+/// are left empty.
 fn table(tokens: &[TokenView], now_ms: UnixTime) -> String {
     let mut table = Table::new(&["ID", "NAME", "EXPIRES", "ALLOW"]);
     for token in tokens {
@@ -115,11 +135,13 @@ fn table(tokens: &[TokenView], now_ms: UnixTime) -> String {
             .expires_ms
             .map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
         let first = [token.id.clone(), token.name.clone(), expires];
-        for (index, rule) in token.allow.iter().enumerate() {
+        let note = |name| format!("no access to {name}: bound to a deleted or missing namespace");
+        let lines = token.allow.iter().cloned().chain(token.dead_bindings.iter().map(note));
+        for (index, line) in lines.enumerate() {
             // A space, because the table would show an empty cell as `-`.
             let same = || " ".to_owned();
             let cells = first.iter().map(|cell| if index == 0 { cell.clone() } else { same() });
-            table.row(cells.chain([rule.clone()]).collect());
+            table.row(cells.chain([line]).collect());
         }
     }
     table.render()
@@ -143,6 +165,7 @@ mod tests {
             id: "1f".into(),
             name: "app".into(),
             allow,
+            dead_bindings: Vec::new(),
             created_ms: UnixTime::ZERO,
             expires_ms: None,
             operations_per_second: None,

@@ -16,6 +16,7 @@ use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
+use quorate_node::Node;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock;
@@ -104,7 +105,7 @@ fn sign_in_anonymously(
 /// Checks the commands of one client, and records those that it refuses.
 #[derive(Clone, Copy)]
 pub(crate) struct Guard<'a> {
-    pub(crate) authenticator: &'a Authenticator,
+    pub(crate) node: &'a Node,
     pub(crate) caller: &'a Result<Caller, Denied>,
     /// The client, unless the command is part of a script.
     pub(crate) client: Option<&'a RespClient>,
@@ -141,7 +142,7 @@ impl Guard<'_> {
     fn check_enabled(self, spec: &Spec, args: &[Bytes]) -> Result<(), Value> {
         let is_disabled = |name: &[u8]| match self.caller {
             Ok(caller) => caller.is_disabled(name),
-            Err(_) => self.authenticator.is_disabled(name),
+            Err(_) => self.node.authenticator().is_disabled(name),
         };
         if rules::is_flush(args) && is_disabled(b"flushdb") {
             return Err(Value::Error(NO_FLUSH.to_owned()));
@@ -165,13 +166,13 @@ impl Guard<'_> {
             // Commands with the flag `no_auth`, such as `AUTH`, need no user.
             Err(_) if call.is_some_and(|call| call.command.flags.contains(&"no_auth")) => return Ok(()),
             Err(denied) => {
-                self.authenticator.count(GuardedProtocol::Resp, Some(denied));
+                self.node.authenticator().count(GuardedProtocol::Resp, Some(denied));
                 return Err(denied_reply(denied));
             }
         };
         match call.map_or(Err(Refusal::Command(spec.name)), |call| rules::check_arguments(caller, call)) {
             Ok(()) => {
-                self.authenticator.count(GuardedProtocol::Resp, None);
+                self.node.authenticator().count(GuardedProtocol::Resp, None);
                 Ok(())
             }
             // Client libraries probe for newer subcommands and expect an "unknown subcommand" error.
@@ -202,7 +203,7 @@ impl Guard<'_> {
 
     /// Records a refusal, and returns its error reply.
     pub(crate) fn refuse(self, user: &User, refusal: &Refusal, wall_ms: UnixTime) -> Value {
-        let (reason, object, error) = match refusal {
+        let (reason, object, mut error) = match refusal {
             Refusal::Command(name) => (
                 "command",
                 name.as_bytes(),
@@ -217,16 +218,20 @@ impl Guard<'_> {
             ),
         };
 
+        if matches!(refusal, Refusal::Command(_) | Refusal::Key(..)) {
+            self.node.namespaces().explain_dead_bindings(user, &mut error);
+        }
+
         let (context, client) = match self.client {
             Some(client) => (if self.is_in_transaction { "multi" } else { "toplevel" }, client.info_line()),
             None => ("lua", format!("user={}", user.name())),
         };
-        self.authenticator.log().record(
+        self.node.authenticator().log().record(
             Denial::new(reason, context, object, user.name().as_bytes()),
             &client,
             wall_ms,
         );
-        self.authenticator.count(GuardedProtocol::Resp, Some(&Denied::Forbidden("".into())));
+        self.node.authenticator().count(GuardedProtocol::Resp, Some(&Denied::Forbidden("".into())));
 
         Value::Error(error)
     }

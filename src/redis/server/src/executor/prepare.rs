@@ -187,12 +187,7 @@ impl Executor<'_> {
     fn guard(&self) -> acl::Guard<'_> {
         let client = Some(&*self.session.client);
         let is_in_transaction = self.session.queue.is_some();
-        acl::Guard {
-            authenticator: self.node.authenticator(),
-            caller: &self.caller,
-            client,
-            is_in_transaction,
-        }
+        acl::Guard { node: self.node, caller: &self.caller, client, is_in_transaction }
     }
 
     fn add_admitted(
@@ -266,9 +261,8 @@ impl Executor<'_> {
         let context = self.queue_context();
         let arguments = &frame[1..];
         let Some(queue) = &mut self.session.queue else { return Ok(()) };
-        let authenticator = self.node.authenticator();
         let client = Some(&*self.session.client);
-        let guard = acl::Guard { authenticator, caller: &self.caller, client, is_in_transaction: true };
+        let guard = acl::Guard { node: self.node, caller: &self.caller, client, is_in_transaction: true };
 
         // A data command or script after `CACHE.INVALIDATE` would read values that are about to be
         // invalidated, and its own writes would be invalidated too.

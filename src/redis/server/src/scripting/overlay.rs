@@ -592,9 +592,8 @@ impl Overlay {
     }
 
     fn guard(&self) -> acl::Guard<'_> {
-        let authenticator = self.node.authenticator();
         let caller = &self.actor.caller;
-        acl::Guard { authenticator, caller, client: None, is_in_transaction: false }
+        acl::Guard { node: &self.node, caller, client: None, is_in_transaction: false }
     }
 
     /// Executes a data command against the overlay.

@@ -80,12 +80,16 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
         (b"genpass", []) => generate_password(PASSWORD_BITS_DEFAULT)?,
         (b"genpass", [bits]) => generate_password(small_integer(bits)?.into())?,
         (b"getuser", [name]) => {
-            find(name).await?.map_or(Value::Null, |user| details(&user, shows_passwords(&user)))
+            let Some(user) = find(name).await? else { return Ok(Value::Null) };
+            details(&user.without_dead_bindings(users.dead_numbers().await?), shows_passwords(&user))
         }
         (b"help", []) => help("ACL", HELP),
         (b"list", []) => {
-            let line = |user: &User| bulk(user.describe(shows_passwords(user)));
-            Value::Array(users.list().await?.all().iter().map(line).collect())
+            let all = users.list().await?.all();
+            let is_dead = users.dead_numbers().await?;
+            let line =
+                |user: &User| bulk(user.without_dead_bindings(&is_dead).describe(shows_passwords(user)));
+            Value::Array(all.iter().map(line).collect())
         }
         (b"load", []) => {
             file()?;

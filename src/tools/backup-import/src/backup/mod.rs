@@ -488,6 +488,7 @@ async fn restore(
     let unselected: u64 = census.outside(&names).map(|(_, keys)| keys).sum();
     counts.unselected = Some(unselected).filter(|keys| *keys > 0);
     counts.locks = Some(in_file - unselected - total).filter(|locks| *locks > 0);
+    crate::dead_bindings::warn_about_tokens(&session, &names).await;
     print_result(&mut session, counts, false, None, started)
 }
 

@@ -1,12 +1,13 @@
 //! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
-//! It checks a cluster through its endpoints ([`cluster`], [`settings`]), or a local data directory
-//! ([`host_checks`]). It changes no data or setting, and writes only a temporary file in that directory. The
-//! exit code is 0 if all checks pass, and 1 otherwise.
+//! It checks a cluster through its endpoints ([`cluster`], [`settings`], [`tokens`]), or a local data
+//! directory ([`host_checks`]). It changes no data or setting, and writes only a temporary file in that
+//! directory. The exit code is 0 if all checks pass, and 1 otherwise.
 
 mod cluster;
 mod host_checks;
 mod settings;
+mod tokens;
 
 use std::path::PathBuf;
 
@@ -87,6 +88,7 @@ async fn check_cluster(session: &ApiSession, has_verified: bool) -> Result<Vec<F
 
     let mut findings = cluster::examine(&view, &groups, has_verified);
     findings.extend(settings::examine(&configured));
+    findings.extend(tokens::examine(session, &view).await);
     Ok(findings)
 }
 
