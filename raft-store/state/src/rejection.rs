@@ -145,6 +145,65 @@ pub enum Rejection {
          the next one on its key; send it again with a new idempotency key"
     )]
     Skipped,
+    /// An operation of a branch with several writes has failed, so none was applied.
+    #[error("operation {} failed, so none was applied: {}", .0.position, Rejection::from(.0.cause))]
+    OperationFailed(FailedOperation),
+}
+
+/// The operation whose failure has kept its branch from being applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedOperation {
+    /// Whether the operation is in the branch for a failed comparison.
+    pub is_in_else: bool,
+    /// The index of the operation in its branch.
+    pub position: usize,
+    /// The operation's own rejection.
+    pub cause: FailureCause,
+}
+
+/// Declares the rejections that an operation of an HTTP transaction can get.
+macro_rules! failure_causes {
+    ($($name:ident $({ $field:ident: $type:ty })?,)*) => {
+        /// Some variants of [`Rejection`]. That type cannot contain itself, because its codec is derived.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum FailureCause {
+            $(
+                #[doc = concat!("See [`Rejection::", stringify!($name), "`].")]
+                $name $({
+                    /// The rejection's field of this name.
+                    $field: $type
+                })?,
+            )*
+        }
+
+        impl FailureCause {
+            pub(crate) fn of(rejection: &Rejection) -> Option<Self> {
+                match *rejection {
+                    $(Rejection::$name $({ $field })? => Some(Self::$name $({ $field })?),)*
+                    _ => None,
+                }
+            }
+        }
+
+        impl From<FailureCause> for Rejection {
+            fn from(cause: FailureCause) -> Self {
+                match cause {
+                    $(FailureCause::$name $({ $field })? => Self::$name $({ $field })?,)*
+                }
+            }
+        }
+    };
+}
+
+failure_causes! {
+    Missing,
+    VersionMismatch { current: Option<u64> },
+    NotANumber,
+    Overflow,
+    WrongContent,
+    WrongType,
+    TooLarge,
+    OverBudget,
 }
 
 impl Rejection {
@@ -177,6 +236,7 @@ impl Rejection {
             | Self::StaleFence { .. }
             | Self::RequestExpired { .. }
             | Self::Skipped
+            | Self::OperationFailed(_)
             | Self::ResultNotStored => false,
         }
     }

@@ -38,8 +38,8 @@ type TxnResult struct {
 	Results []Result
 }
 
-// Txn executes a transaction atomically, even if its keys are in different groups. A false condition of an
-// operation, such as IfVersion, fails only that operation. Use a comparison to guard all of them.
+// Txn executes a transaction atomically, even if its keys are in different groups. If an operation of a
+// branch with several writes fails, none is applied, and Txn returns that operation's error.
 func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return c.txn(ctx, txn, nil) }
 
 func (c *Client) txn(ctx context.Context, txn Txn, lock *Lock) (TxnResult, error) {

@@ -65,6 +65,9 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
     }
 
     let kind = match rejection {
+        Rejection::OperationFailed(failed) => {
+            return Error { detail: rejection.to_string(), ..rejection_error(&failed.cause.into(), group) };
+        }
         Rejection::Missing => ErrorKind::Miss,
         Rejection::VersionMismatch { .. } | Rejection::ConditionNotMet => ErrorKind::VersionMismatch,
         Rejection::NotANumber | Rejection::NotAFloat => ErrorKind::NotANumber,

@@ -120,6 +120,8 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ForgetLongerLease, 100, Profile::ChangedTimeouts),
     case(Mutant::UnstoredRefusal, 10, Profile::Idempotency),
     case(Mutant::AcceptExpiredCopy, 10, Profile::Idempotency),
+    case(Mutant::IgnoreFailedOperation, 10, Profile::Idempotency),
+    case(Mutant::TrustFailedOperation, 40, Profile::Idempotency),
     case(Mutant::UnstoredReservedRefusal, 20, Profile::Locks),
     case(Mutant::ReserveForEachWaiter, 20, Profile::Locks),
     case(Mutant::RiseInOneStep, 20, Profile::Versions),

@@ -234,6 +234,10 @@ catalogue! {
         "a write beyond the end of a value pads it with spaces instead of zeros, and has the same reply",
     93 RiseInOneStep "rise-in-one-step"
         "the cluster version rises before every member has durably stopped accepting older builds",
+    94 IgnoreFailedOperation "ignore-failed-operation"
+        "a branch with several writes is applied, or prepared, although one of its operations fails",
+    95 TrustFailedOperation "trust-failed-operation"
+        "the failure of an operation is final, although a comparison in another group may no longer hold",
 }
 
 impl Mutant {

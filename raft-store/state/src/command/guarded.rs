@@ -131,7 +131,7 @@ impl Guarded {
 
     fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.check_fence(map)?;
-        self.branch.apply(map)
+        self.branch.execute(self.shape, map)
     }
 }
 

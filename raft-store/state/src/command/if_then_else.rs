@@ -5,14 +5,17 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 
 use super::work::TxnWork;
-use super::{Command, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply};
+use super::{
+    Command, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply, ReplyShape, Requirements,
+};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
-/// and one reply for each of its commands. A rejected command does not stop the others.
+/// and one reply for each of its commands.
 ///
 /// Nothing is changed if the group does not own the slot of some key, in either branch
-/// ([`Rejection::NotOwner`]), or if the chosen commands could do too much work ([`Rejection::TooCostly`]).
+/// ([`Rejection::NotOwner`]), if the chosen commands could do too much work ([`Rejection::TooCostly`]), or if
+/// they would not meet their [`Requirements`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions
@@ -37,14 +40,9 @@ impl Branch {
     pub(super) fn max_branch_len(&self) -> usize {
         self.then.len().max(self.otherwise.len())
     }
-}
 
-impl ReplicatedCommand for Branch {
-    const TAG: u8 = 17;
-    const NAME: &str = "branch";
-    const KEYED: bool = false;
-
-    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+    /// Applies the branch in place of a command of this shape.
+    pub(super) fn execute(&self, shape: ReplyShape, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());
@@ -53,7 +51,22 @@ impl ReplicatedCommand for Branch {
         // Work is the number of stored bytes that commands process. It is checked first, because there is
         // no rollback.
         TxnWork::of(chosen.iter(), |key| map.scan_bytes(key)).check()?;
+
+        let required = Requirements::of(chosen, shape, map.cluster_version());
+        if required.needs_dry_run(chosen) {
+            map.check_dry_run(chosen, |replies, _| required.check_success(chosen, &replies, !succeeded))?;
+        }
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
+    }
+}
+
+impl ReplicatedCommand for Branch {
+    const TAG: u8 = 17;
+    const NAME: &str = "branch";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.execute(ReplyShape::Branch, map)
     }
 }
 

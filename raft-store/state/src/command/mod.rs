@@ -44,6 +44,7 @@ mod proposal;
 mod read_group;
 mod rename;
 mod reply;
+mod requirements;
 mod set;
 mod set_range;
 mod skip_versions;
@@ -100,6 +101,7 @@ pub use read_group::ReadGroup;
 pub use rename::{Copy, Rename};
 pub(crate) use reply::put_reply_list;
 pub use reply::{Replies, Reply, Written, put_replies, put_reply, replies, reply};
+pub use requirements::Requirements;
 pub use set::Set;
 pub use set_range::{SetBit, SetRange};
 pub use skip_versions::SkipVersions;
@@ -117,7 +119,7 @@ pub use verify::Verify;
 
 pub use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
-pub use crate::rejection::Rejection;
+pub use crate::rejection::{FailedOperation, FailureCause, Rejection};
 
 commands! {
     /// Set a value.

@@ -1,8 +1,8 @@
 //! `txn`: a single-group transaction with optimistic locking, like Redis's `WATCH`, `MULTI` and `EXEC`.
 //!
-//! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
-//! others. The commands share one [`crate::reply_budget::ReplyBudget`], which limits the size of their
-//! replies.
+//! If a watch fails, nothing runs. Unless the transaction has [`Requirements`], a rejected command neither
+//! stops nor undoes the others. The commands share one [`crate::reply_budget::ReplyBudget`], which limits the
+//! size of their replies.
 //!
 //! A `Txn` has two more uses. It commits a *dry run*, in which a node has executed a script or commands on
 //! a copy of their keys, and then watches the versions that it read. Inside a `Prepare`, it is one group's
@@ -15,13 +15,15 @@ use quorate_primitives::limits::WORK_BYTES_MAX;
 use super::guarded::AdmittedResult;
 use super::work::TxnWork;
 use super::{
-    Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, StoreResult, TxnId,
+    Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, Requirements,
+    StoreResult, TxnId,
 };
 use crate::map::{KeyLocation, TtlMap};
 
 /// The bits of the flags of an encoded [`Txn`].
 const IS_DRY_RUN: u8 = 1;
 const ALLOWS_OOM: u8 = 2;
+const REQUIRES_SUCCESS: u8 = 4;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
@@ -34,6 +36,7 @@ const ALLOWS_OOM: u8 = 2;
 /// - A large value that a command writes, sent ahead in chunks, is incomplete or gone
 ///   ([`Rejection::Aborted`]).
 /// - The commands could do too much work, counted in stored bytes to process ([`Rejection::TooCostly`]).
+/// - The commands would not meet the transaction's [`Requirements`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
@@ -55,12 +58,15 @@ pub struct Txn {
     /// commit. The lock is released just before this transaction runs, and the fields whose expiry time has
     /// passed are removed only after it.
     pub unlocks: Option<TxnId>,
+    /// The requirements of the branch of which this is a share.
+    pub required: Requirements,
 }
 
 impl Txn {
     /// Creates a transaction whose work has not been measured.
     pub fn new(watched: Vec<(Key, Condition)>, commands: Vec<Command>) -> Self {
-        Self { watched, commands, dry_run_epoch: None, allows_oom: false, unlocks: None }
+        let required = Requirements::default();
+        Self { watched, commands, dry_run_epoch: None, allows_oom: false, unlocks: None, required }
     }
 
     /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large
@@ -107,6 +113,12 @@ impl Txn {
         TxnWork::of(self.commands.iter(), |key| map.scan_bytes(key)).check()?;
         Ok(record)
     }
+
+    /// Checks the replies that the commands have got on a scratch map against the requirements. A share does
+    /// not know its branch, so the coordinator completes the description of a failed operation.
+    pub(super) fn check_replies(&self, replies: &[Reply]) -> Result<(), Rejection> {
+        self.required.check_success(&self.commands, replies, false)
+    }
 }
 
 impl Command {
@@ -133,6 +145,10 @@ impl ReplicatedCommand for Txn {
         let record = self.check(map)?;
 
         let (commands, _) = self.split_result();
+        if self.required.needs_dry_run(commands) {
+            map.check_dry_run(commands, |replies, _| self.check_replies(&replies))?;
+        }
+
         let first_event = map.events().recorded().len();
         let mut replies = map.apply_nested(commands);
 
@@ -156,6 +172,9 @@ impl CommandCodec for Txn {
         if self.allows_oom {
             flags |= ALLOWS_OOM;
         }
+        if self.required.success {
+            flags |= REQUIRES_SUCCESS;
+        }
         put_value(out, &(&self.watched, flags, self.unlocks));
         if let Some(epoch) = self.dry_run_epoch {
             put_value(out, &epoch);
@@ -165,7 +184,7 @@ impl CommandCodec for Txn {
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let (watched, flags, unlocks): (_, u8, _) = input.value()?;
-        if flags & !(IS_DRY_RUN | ALLOWS_OOM) != 0 {
+        if flags & !(IS_DRY_RUN | ALLOWS_OOM | REQUIRES_SUCCESS) != 0 {
             return Err(DecodeError::Unknown { what: "transaction flags", value: flags.into() });
         }
         let dry_run_epoch = if flags & IS_DRY_RUN != 0 { Some(input.value()?) } else { None };
@@ -175,6 +194,7 @@ impl CommandCodec for Txn {
             dry_run_epoch,
             allows_oom: flags & ALLOWS_OOM != 0,
             unlocks,
+            required: Requirements { success: flags & REQUIRES_SUCCESS != 0 },
         })
     }
 }

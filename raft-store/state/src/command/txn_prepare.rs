@@ -68,9 +68,12 @@ impl Prepare {
         record: Option<AdmittedResult<'_>>,
         intents: &mut Intents<'_>,
         map: &mut TtlMap,
-    ) -> Reply {
+    ) -> Result<Reply, Rejection> {
         let (commands, _) = self.txn.split_result();
         let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
+
+        // A transaction has committed once all groups have prepared, so this is the last chance to refuse it.
+        self.txn.check_replies(&replies)?;
 
         // If the transaction has `Notify` commands, their keyspace events replace those of its other
         // commands on the same keys.
@@ -81,7 +84,7 @@ impl Prepare {
         if let Some(record) = record {
             replies.push(record.store(&replies, map, Some(&mut intents.scratch)));
         }
-        Reply::Many(replies)
+        Ok(Reply::Many(replies))
     }
 
     /// Runs each command with a budget of its own, so that none fails because of another. Stops with
@@ -129,7 +132,7 @@ impl ReplicatedCommand for Prepare {
         let reply = if self.is_pipeline {
             self.run_separately(&mut intents, map)?
         } else {
-            self.run_together(record, &mut intents, map)
+            self.run_together(record, &mut intents, map)?
         };
         map.prepare_txn(self, intents)?;
         Ok(reply)

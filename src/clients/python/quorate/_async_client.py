@@ -235,7 +235,7 @@ class Client(BaseCache):
     ) -> TransactionResult:
         """Atomically executes `then` if every comparison is true, and else `otherwise`. The keys may be in any groups.
 
-        An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
+        If an operation of a branch with several writes fails, none is applied, and the call raises its exception.
         """
         then, otherwise = self._values.encode_operations(then), self._values.encode_operations(otherwise)
         result = await api.transaction(self._transport, list(compare), then, otherwise, api.Fence.of(lock), timeout)

@@ -1,9 +1,9 @@
 //! `POST /v1/txn`: an if-then-else transaction. It compares keys and executes one of two lists of operations,
 //! atomically even across groups.
 //!
-//! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
-//! condition fails, the others still execute. `X-Quorate-Fence` names a lock and its fencing token. If the
-//! lock no longer has that token, neither list executes.
+//! An invalid request is rejected as a whole, and so is a list with several writes if one of its operations
+//! fails. Otherwise each executed operation has its own status. `X-Quorate-Fence` names a lock and its
+//! fencing token. If the lock no longer has that token, neither list executes.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -12,9 +12,10 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, KeyAccess};
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
+use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::GroupTime;
-use quorate_state::command::{Branch, Command, Condition, Get, Reply};
+use quorate_state::command::{Branch, Command, Condition, FailedOperation, Get, Rejection, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -30,7 +31,7 @@ use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::FENCE;
 use crate::route::{HttpRoute, RouteAccess};
 use crate::write_request::non_null;
-use crate::{AppState, idempotency, request_body};
+use crate::{AppState, idempotency, request_body, response};
 
 /// The request body of an HTTP transaction.
 #[derive(Deserialize)]
@@ -65,14 +66,17 @@ struct Comparison {
 struct TxnResponse {
     /// Whether all comparisons were true, so that `then` was executed.
     succeeded: bool,
-    group: quorate_primitives::GroupId,
+    group: GroupId,
     /// The time of the transaction.
     time_ms: GroupTime,
     results: Vec<Box<RawValue>>,
 }
 
 pub(super) fn routes() -> Vec<HttpRoute> {
-    use ErrorKind::{BadKey, DiskFull, InvalidValue, QuotaExceeded, StaleFence, UnknownNamespace};
+    use ErrorKind::{
+        BadKey, DiskFull, InvalidValue, Miss, NotANumber, QuotaExceeded, StaleFence, UnknownNamespace,
+        VersionMismatch,
+    };
     let example = r#"{
         "compare": [{"key": "{user:42}:lock", "present": false}],
         "then": [{"op": "set", "key": "{user:42}:lock", "value": "me", "ttl_ms": 10000}],
@@ -81,13 +85,15 @@ pub(super) fn routes() -> Vec<HttpRoute> {
         HttpRoute::post("/v1/txn", RouteAccess::Keys, txn)
             .named("txn", "Compare keys, then execute either the `then` or the `else` operations")
             .details(
-                "The transaction is atomic, even across groups. With X-Quorate-Fence, all keys must be in the \
-                 namespace of the lock, and a stale token prevents both branches.",
+                "The transaction is atomic, even across groups. If an operation of a branch with several writes \
+                 fails, none is applied, and the response is that operation's error. With X-Quorate-Fence, all \
+                 keys must be in the namespace of the lock, and a stale token prevents both branches.",
             )
             .params(&[&FENCE])
             .json_body("TxnBody", example)
             .json_response(200, "The branch that was executed, and its results", GROUP_HEADERS, "TxnResults")
-            .errors(&[BadKey, UnknownNamespace, InvalidValue, QuotaExceeded, DiskFull, StaleFence]),
+            .errors(&[BadKey, UnknownNamespace, InvalidValue, QuotaExceeded, DiskFull, StaleFence])
+            .errors(&[Miss, NotANumber, VersionMismatch]),
     ]
 }
 
@@ -203,6 +209,10 @@ fn respond(
     let (meta, WriteOk { group, time_ms, reply, .. }) = (ResponseMeta::from_write(&result), result);
     let (succeeded, replies) = match reply {
         Reply::Branched { succeeded, replies } => (succeeded, replies),
+        Reply::Rejected(Rejection::OperationFailed(failed)) => {
+            let error = failure_error(failed, if failed.is_in_else { &otherwise } else { &then }, group);
+            return Ok((meta.headers(), ApiError(error)).into_response());
+        }
         Reply::Rejected(rejection) => {
             return Ok((meta.headers(), ApiError(rejection_error(&rejection, group))).into_response());
         }
@@ -217,4 +227,23 @@ fn respond(
     });
     let body = TxnResponse { succeeded, group, time_ms, results: results.collect::<Result<_>>()? };
     Ok((StatusCode::OK, meta.headers(), json(&body)?).into_response())
+}
+
+/// Returns the error that the failed operation of `branch` would get on its own, and names the operation.
+fn failure_error(failed: FailedOperation, branch: &[(NamespacedKey, Command)], group: GroupId) -> Error {
+    let FailedOperation { is_in_else, position, cause } = failed;
+    let rejected = WriteOk::new(group, GroupTime::ZERO, Reply::Rejected(cause.into()));
+    if let Some((target, command)) = branch.get(position)
+        && let Err(error) = response::from_write(target, command, &rejected)
+    {
+        let list = if is_in_else { "else" } else { "then" };
+        let op = Command::NAMES[command.kind_index()];
+        let key = String::from_utf8_lossy(target.key.user_key());
+        let detail = format!(
+            "{list}[{position}] ({op} of {key:?}) failed, so no operation was applied: {}",
+            error.detail
+        );
+        return Error { detail, ..error };
+    }
+    rejection_error(&Rejection::OperationFailed(failed), group)
 }

@@ -15,11 +15,12 @@ use futures_util::future::BoxFuture;
 use quorate_api::error::{Error, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::{
-    Branch, Command, Condition, Fence, Guarded, IdempotentRequest, LockValue, MoveElement, Rejection, Reply,
-    StoreResult, Txn,
+    Branch, Command, Condition, FailedOperation, Fence, Guarded, IdempotentRequest, LockValue, MoveElement,
+    Rejection, Reply, ReplyShape, Requirements, StoreResult, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use tokio::time::Instant;
@@ -188,7 +189,9 @@ impl OptimisticWork for DependentWrite<'_> {
             && let Err(stale) = check_fence(fence, &scratch)
         {
             let refused = match keyed {
-                Some((guarded, request)) => store_refusal(guarded, request, stale, optimistic).await?,
+                Some((guarded, request)) => {
+                    store_refusal(guarded, request, stale, Vec::new(), optimistic).await?
+                }
                 None => {
                     let group = coordinator.router.group_of(fence.lock.slot())?;
                     Some(WriteOk::new(group, scratch.time_ms(), Reply::Rejected(stale)))
@@ -216,7 +219,14 @@ impl OptimisticWork for DependentWrite<'_> {
             Command::Txn(Txn { dry_run_epoch: Some(earlier), .. }) => Some(*earlier),
             _ => Some(optimistic.namespace_epoch),
         };
-        let txn = Txn { dry_run_epoch, ..Txn::new(watched, commands) };
+        let executed = match branch {
+            Some(_) => &commands[..],
+            None => guarded.map_or(&[][..], |guarded| &guarded.branch.then),
+        };
+        let shape = guarded.map_or(ReplyShape::Branch, |guarded| guarded.shape);
+        let required = Requirements::of(executed, shape, coordinator.router.storage.cluster_version());
+
+        let txn = Txn { dry_run_epoch, required, ..Txn::new(watched, commands) };
         let written = match keyed {
             Some((guarded, request)) => {
                 let dry_run_ms = branch.is_none().then(|| scratch.time_ms());
@@ -225,6 +235,13 @@ impl OptimisticWork for DependentWrite<'_> {
             None => optimistic.commit(Work::Txn(&txn)).await?,
         };
         let Some(written) = written else { return Ok(conflict()) };
+
+        if let Reply::Rejected(Rejection::OperationFailed(failed)) = written.reply {
+            let is_in_else = matches!(reply, Reply::Branched { succeeded: false, .. });
+            let failure = Rejection::OperationFailed(FailedOperation { is_in_else, ..failed });
+            let refused = confirm_failure(failure, written, txn.watched, keyed, optimistic).await?;
+            return Ok(refused.map_or_else(conflict, Attempted::Done));
+        }
 
         // `Many` means that the changes have committed. The client then gets the reply of the dry run, with
         // its times converted to the clock of the commit, or for a branch the groups' own replies.
@@ -267,20 +284,53 @@ async fn commit_with_record(
         Some(WriteOk {
             reply: Reply::Rejected(refusal @ (Rejection::TooCostly | Rejection::OverBudget)),
             ..
-        }) => store_refusal(guarded, request, refusal, optimistic).await,
+        }) => store_refusal(guarded, request, refusal, Vec::new(), optimistic).await,
         written => Ok(written),
     }
 }
 
+/// Makes the failure of an operation the result of its request, in place of the group's reply `refused`.
+/// Returns `None` if one of the `watched` keys has changed. The operation may then have failed only because
+/// its branch was no longer the right one, or because the request had lost its lock.
+async fn confirm_failure(
+    failure: Rejection,
+    refused: WriteOk,
+    watched: Vec<(Key, Condition)>,
+    keyed: Option<(&Guarded, &IdempotentRequest)>,
+    optimistic: &mut OptimisticTxn<'_>,
+) -> Result<Option<WriteOk>> {
+    mutant!(TrustFailedOperation => let watched = Vec::new());
+
+    // The aborted attempt may still have write intents on these keys. A read waits until they are gone,
+    // whereas a commit with latches would count them as a conflict, in every attempt.
+    let read = |(key, _): &(Key, _)| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+    let reads: Vec<Read> = watched.iter().map(read).collect();
+    for found in optimistic.coordinator.reader.read_many(&reads, optimistic.deadline.at()).await {
+        found.map_err(not_applied)?;
+    }
+
+    if let Some((guarded, request)) = keyed {
+        return store_refusal(guarded, request, failure, watched, optimistic).await;
+    }
+    if !watched.is_empty() {
+        match optimistic.commit(Work::Txn(&Txn::new(watched, Vec::new()))).await.map_err(not_applied)? {
+            Some(WriteOk { reply: Reply::Many(_), .. }) => {}
+            unconfirmed => return Ok(unconfirmed),
+        }
+    }
+    Ok(Some(WriteOk { reply: Reply::Rejected(failure), ..refused }))
+}
+
 /// Stores the final refusal of an idempotent request in its record. Returns `None` if another copy of the
-/// request has stored its result first.
+/// request has stored its result first, or if one of the `watched` keys has changed.
 async fn store_refusal(
     guarded: &Guarded,
     request: &IdempotentRequest,
     refusal: Rejection,
+    watched: Vec<(Key, Condition)>,
     optimistic: &mut OptimisticTxn<'_>,
 ) -> Result<Option<WriteOk>> {
-    let txn = Txn::new(Vec::new(), Vec::new());
+    let txn = Txn::new(watched, Vec::new());
     let store = record_of(guarded, request, Reply::Rejected(refusal.clone()));
     let work = IdempotentTxn { txn: &txn, store: &store, needs_replies: false };
 

@@ -298,6 +298,7 @@ impl Coordinator {
             share.dry_run_epoch = txn.dry_run_epoch;
             share.allows_oom = txn.allows_oom;
             share.unlocks = txn.unlocks;
+            share.required = txn.required;
         }
         Ok(shares)
     }

@@ -312,7 +312,15 @@ impl<'a> Prepares<'a> {
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < give_up_at => continue,
                 Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Failure::Conflict(group),
                 Some(Reply::Rejected(Rejection::NotOwner)) => Failure::Moving(group),
-                Some(reply @ Reply::Rejected(_)) => Failure::Rejected(WriteOk::new(group, time_ms, reply)),
+                Some(Reply::Rejected(mut rejection)) => {
+                    // The group has counted only the commands of its share.
+                    if let Rejection::OperationFailed(failed) = &mut rejection
+                        && let Some(&index) = share.indexes.get(failed.position)
+                    {
+                        failed.position = index;
+                    }
+                    Failure::Rejected(WriteOk::new(group, time_ms, Reply::Rejected(rejection)))
+                }
                 _ => {
                     let detail = "internal error: unexpected reply to the prepare of a transaction";
                     Failure::Error(Error::unknown(ErrorKind::Internal, detail).group(group))

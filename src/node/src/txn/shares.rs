@@ -8,7 +8,7 @@ use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{
-    Command, Condition, Delegated, DelegatedResult, ProposalTag, Replies, Reply, Txn, TxnId,
+    Command, Condition, Delegated, DelegatedResult, ProposalTag, Replies, Reply, Requirements, Txn, TxnId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +63,8 @@ pub(super) struct GroupShare {
     pub(super) allows_oom: bool,
     /// A read lock that the commit releases; see [`Txn::unlocks`].
     pub(super) unlocks: Option<TxnId>,
+    /// The requirements of the whole transaction.
+    pub(super) required: Requirements,
     /// The index of each command in the full transaction.
     pub(super) indexes: Vec<usize>,
     /// The results that the group stores for other nodes that have forwarded their requests, so that those
@@ -72,13 +74,14 @@ pub(super) struct GroupShare {
 
 impl GroupShare {
     pub(super) fn txn(&self) -> Txn {
-        let Self { dry_run_epoch, allows_oom, unlocks, .. } = *self;
+        let Self { dry_run_epoch, allows_oom, unlocks, required, .. } = *self;
         Txn {
             watched: self.watched.clone(),
             commands: self.commands.clone(),
             dry_run_epoch,
             allows_oom,
             unlocks,
+            required,
         }
     }
 

@@ -52,18 +52,88 @@ async fn comparisons_select_the_branch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_operation_has_its_own_status() {
-    let cluster = Cluster::single().await;
-    let body = json!({"then": [
-        {"op": "set", "key": "{t}a", "value": "x"},
-        {"op": "set", "key": "{t}a", "value": "y", "if_absent": true},
-        {"op": "incr", "key": "{t}a"},
-        {"op": "append", "key": "{t}a", "value": "z"},
-        {"op": "get", "key": "{t}a"},
+async fn branch_with_several_writes_applies_all_or_none() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let client = cluster.client(0);
+    let fence = acquire(client).await;
+    client.put("/v1/kv/default/a", r#"{"value":100}"#).await.json(201);
+    let debit = json!({"op": "incr", "key": "a", "by": -30});
+    let mut number = 0;
+
+    // The first key is in the group of `a`, and the others are not.
+    for key in ["{a}b", "b", "c"] {
+        let put = json!({"op": "set", "key": key, "value": "text"});
+        run(client, json!({"then": [put]})).await.json(200);
+
+        for (credit, status, problem) in [
+            (json!({"op": "incr", "key": key, "by": 30}), 422, "not-a-number"),
+            (json!({"op": "incr", "key": format!("{{{key}}}none")}), 404, "miss"),
+            (json!({"op": "set", "key": key, "value": 30, "if_absent": true}), 412, "version-mismatch"),
+            (json!({"op": "delete", "key": key, "if_version": 0}), 412, "version-mismatch"),
+        ] {
+            for (list, present) in [("then", true), ("else", false)] {
+                let body = json!({"compare": [{"key": "a", "present": present}], list: [debit, credit]});
+                number += 1;
+                let (name, fenced_name) = (number.to_string(), format!("fenced-{number}"));
+                let (fenced, keyed) = (("X-Quorate-Fence", fence.as_str()), "Idempotency-Key");
+
+                for headers in
+                    [vec![], vec![fenced], vec![(keyed, &name)], vec![fenced, (keyed, &fenced_name)]]
+                {
+                    let response = client.send("POST", "/v1/txn", &headers, body.to_string()).await;
+                    let refusal = response.problem(status, problem);
+                    let operation =
+                        format!("{list}[1] ({} of {})", credit["op"].as_str().unwrap(), credit["key"]);
+                    assert!(refusal["detail"].as_str().unwrap().starts_with(&operation), "{refusal}");
+                    assert_eq!(refusal["outcome"], "not_applied");
+                }
+            }
+        }
+    }
+
+    assert_eq!(client.get("/v1/kv/default/a").await.json(200)["value"], 100);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn misses_and_the_failure_of_a_lone_write_have_their_own_status() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let misses = json!({"then": [
+        {"op": "get", "key": "a"},
+        {"op": "touch", "key": "b", "ttl_ms": 1000},
+        {"op": "persist", "key": "b"},
+        {"op": "delete", "key": "c"},
+        {"op": "set", "key": "a", "value": "x"},
     ]});
-    let response = run(cluster.client(0), body).await.json(200);
-    assert_eq!(statuses(&response), [201, 412, 422, 200, 200]);
-    assert_eq!(response["results"][4]["value"], "xz");
+    assert_eq!(statuses(&run(cluster.client(0), misses).await.json(200)), [404, 404, 404, 200, 201]);
+
+    let one_write =
+        json!({"then": [{"op": "incr", "key": "a"}, {"op": "get", "key": "a"}, {"op": "get", "key": "b"}]});
+    assert_eq!(statuses(&run(cluster.client(0), one_write).await.json(200)), [422, 200, 404]);
+    cluster.stop().await;
+}
+
+/// `a` and `b` are created and deleted atomically, so `b` is absent whenever the comparison holds.
+#[tokio::test(flavor = "multi_thread")]
+async fn operation_does_not_fail_because_its_branch_was_chosen_before_another_commit() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let toggle = json!({
+        "compare": [{"key": "a", "present": false}],
+        "then": [{"op": "set", "key": "b", "value": 1, "if_absent": true}, {"op": "set", "key": "a", "value": 1}],
+        "else": [{"op": "delete", "key": "a"}, {"op": "delete", "key": "b"}],
+    });
+
+    let send = async |number: usize| {
+        let name = number.to_string();
+        let keyed = [("Idempotency-Key", name.as_str())];
+        let headers = &keyed[..number % 2];
+        let response =
+            cluster.client(0).send("POST", "/v1/txn?timeout=60s", headers, toggle.to_string()).await;
+        response.json(200)["succeeded"] == true
+    };
+    let created = futures_util::future::join_all((0..16).map(send)).await;
+
+    assert_eq!(created.iter().filter(|has_created| **has_created).count(), 8);
     cluster.stop().await;
 }
 

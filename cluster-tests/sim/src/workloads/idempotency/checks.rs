@@ -6,6 +6,7 @@
 //!   copy.
 //! - A request whose stored result is a refusal is never applied. One whose stored result is a success is
 //!   applied, with the versions that the result names.
+//! - An operation fails only if the comparisons of its branch hold at that moment.
 //! - Writes under a lock keep the order of their fencing tokens.
 //! - A request owns a lock only with the fencing token in its stored result.
 //!
@@ -21,7 +22,7 @@ use quorate_state::command::{Command, LockValue, Rejection, Reply};
 use quorate_state::map::Entry;
 
 use super::flush::Retention;
-use super::generator::fenced_log;
+use super::generator::{fenced_log, pair};
 use super::request::{Request, Write, is_refusal_of_copy};
 
 /// The keys of the workload in the healed cluster.
@@ -121,6 +122,10 @@ pub(super) fn check(requests: &[Arc<Request>], flushed: usize, state: &FinalStat
         checked.map_err(|problem| format!("{problem}: {request:?}"))?;
     }
 
+    // A flush visits the groups at different times, so it can separate the pair.
+    if flushed == 0 {
+        check_pair(&protected)?;
+    }
     check_fences(&protected, state)?;
     check_lock_owners(&protected)
 }
@@ -220,6 +225,20 @@ fn branches(command: &Command) -> [&[Command]; 2] {
         Command::Branch(branch) => [&branch.then, &branch.otherwise],
         single => [std::slice::from_ref(single), &[]],
     }
+}
+
+/// Checks that no transaction on the pair has failed, as it would if it had seen only one of the keys.
+fn check_pair(requests: &[&Request]) -> Result<(), String> {
+    let [first, _] = pair();
+    for request in requests.iter().filter(|request| request.write.command.key() == Some(&first)) {
+        let stored = request.write.results.lock().stored.first().map(|written| written.reply.clone());
+        if let Some(Reply::Rejected(Rejection::OperationFailed(_))) = stored {
+            return Err(format!(
+                "an operation has failed in a branch whose comparison was false: {request:?}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the fencing tokens of the writes under the lock never decrease, in the order in which their

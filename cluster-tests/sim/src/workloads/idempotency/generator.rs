@@ -6,7 +6,7 @@
 //! keys that are set if they are absent and are deleted again, so that a condition that has failed for one
 //! copy holds for a later one.
 //! A *fenced* request carries the fencing token of the workload's lock, and must be refused once that token
-//! is stale.
+//! is stale. The two keys of the *pair* are created and deleted atomically.
 
 use std::sync::{Arc, OnceLock};
 
@@ -23,6 +23,7 @@ use rand::seq::SliceRandom;
 
 use super::request::{Kind, Request, Write};
 use crate::client::request::key;
+use crate::plan::Plan;
 
 /// A request may state until when it is valid, and copies that arrive later are refused. This is the
 /// shortest such validity, in ms.
@@ -39,13 +40,16 @@ const LOGS: u32 = 4;
 const FLAGS: u32 = 2;
 
 /// Returns a random request that follows the `earlier` ones.
-pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request {
+pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>], plan: &Plan) -> Request {
     let number = earlier.len();
     let flag = key(&format!("once-flag-{}", random.random_range(0..FLAGS)));
     let granted = earlier.iter().rev().find_map(|request| request.granted_lock());
 
+    // Until the cluster version rises, a branch is applied even if one of its operations fails.
+    let choices = if plan.raises_version { 17 } else { 21 };
+
     let mut fence = None;
-    let (kind, command) = match (random.random_range(0..17), granted) {
+    let (kind, command) = match (random.random_range(0..choices), granted) {
         (0..2, _) => (Kind::Single, increment(number, 0)),
         (2..4, _) => (Kind::Single, set_if_absent(flag, number)),
         (4..6, _) => (Kind::Single, Command::Delete(Delete { key: flag, condition: Condition::None })),
@@ -63,6 +67,8 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request 
         (14, Some(granted)) => {
             (Kind::Single, Command::ReleaseLock(ReleaseLock { key: lock(), owner: granted.owner }))
         }
+        (17, _) => (Kind::Transaction, failing_transaction(random, flag, number)),
+        (18..21, _) => (Kind::Transaction, toggle_pair(number)),
         _ => {
             let acquire = AcquireLock::new(lock(), number.to_string(), LOCK_TTL_MS);
             (Kind::Single, Command::AcquireLock(acquire))
@@ -112,6 +118,32 @@ fn transaction(random: &mut StdRng, flag: Key, number: usize) -> Command {
             Command::Branch(Branch { compared, then, otherwise })
         }
     }
+}
+
+/// Returns a transaction whose first branch always fails, because it increments a missing counter.
+fn failing_transaction(random: &mut StdRng, flag: Key, number: usize) -> Command {
+    let key = key(&format!("once-missing-{number}"));
+    let failing = Command::Incr(Incr { key, by: 1, init: None, ttl_ms: None, condition: Condition::None });
+    let mut then = vec![increment(number, 0), append(log(random), number, 0), failing];
+    then.shuffle(random);
+
+    let otherwise = vec![increment(number, 1)];
+    Command::Branch(Branch { compared: vec![(flag, Condition::Absent)], then, otherwise })
+}
+
+/// Returns the keys of the pair, which are in different groups if there are several.
+pub(super) fn pair() -> [Key; 2] {
+    ["once-pair-{a}", "once-pair-{b}"].map(key)
+}
+
+/// Returns a transaction that creates or deletes the pair. Its conditions hold whenever its comparison does.
+fn toggle_pair(number: usize) -> Command {
+    let [compared, _] = pair();
+    Command::Branch(Branch {
+        compared: vec![(compared, Condition::Absent)],
+        then: pair().map(|key| set_if_absent(key, number)).into(),
+        otherwise: pair().map(|key| Command::Delete(Delete { key, condition: Condition::None })).into(),
+    })
 }
 
 fn write(command: Command) -> Write {

@@ -114,14 +114,15 @@ impl IdempotencyWorkload {
     }
 
     /// Adds a request or a batch, and schedules its copies.
-    fn add_request(&mut self, now_ns: u64) {
+    fn add_request(&mut self, cluster: &Cluster) {
+        let now_ns = cluster.now_ns;
         let (copy, validity_ms) = if self.random.random_bool(0.2) {
             let number = self.batches.len();
             self.batches.push(Arc::new(Batch::generate(&mut self.random, number)));
             (CopyOf::Batch(number), self.batches[number].validity_ms)
         } else {
             let number = self.requests.len();
-            self.requests.push(Arc::new(generator::request(&mut self.random, &self.requests)));
+            self.requests.push(Arc::new(generator::request(&mut self.random, &self.requests, &cluster.plan)));
             (CopyOf::Request(number), self.requests[number].validity_ms)
         };
         let validity_ns = validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;
@@ -296,7 +297,7 @@ impl Workload for IdempotencyWorkload {
 
         if cluster.now_ns >= self.next_request_ns {
             self.next_request_ns = cluster.now_ns + self.random.random_range(0..=REQUEST_INTERVAL_NS_MAX);
-            self.add_request(cluster.now_ns);
+            self.add_request(cluster);
         }
 
         self.flushes.tick(cluster, &mut self.random);

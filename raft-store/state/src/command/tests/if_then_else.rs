@@ -37,15 +37,61 @@ fn then_branch_requires_all_conditions() {
 }
 
 #[test]
-fn rejected_command_does_not_stop_others() {
+fn failed_operation_prevents_all_writes_of_a_branch_and_of_a_share() {
+    use FailureCause::*;
     let mut fixture = Fixture::new();
-    let then = vec![delete(Condition::Version(7)), set("v"), incr(1, None)];
-    let Reply::Branched { succeeded: true, replies } = fixture.run(branch(vec![], then, vec![])) else {
-        panic!("nothing was compared")
-    };
-    assert_eq!(replies[0], Reply::Rejected(Rejection::VersionMismatch { current: None }));
-    assert!(matches!(replies[1], Reply::Written(_)));
-    assert_eq!(replies[2], Reply::Rejected(Rejection::NotANumber));
+    let json = set_full("1", Content::Json, Expiry::Never, Condition::None);
+
+    for (commands, position, cause) in [
+        (vec![delete(Condition::Version(7)), set("v")], 0, VersionMismatch { current: None }),
+        (vec![set("v"), touch(5, Condition::Absent)], 1, VersionMismatch { current: Some(1) }),
+        (vec![set("v"), Command::Get(Get::full(k())), incr(1, None)], 2, NotANumber),
+        (vec![incr(i64::MAX, Some(0)), incr(1, None)], 1, Overflow),
+        (vec![incr(1, None), set("v")], 0, Missing),
+        (vec![json, append(b"x", Content::Text)], 1, WrongContent),
+    ] {
+        let failed = |is_in_else| Rejection::OperationFailed(FailedOperation { is_in_else, position, cause });
+        assert_eq!(fixture.rejected(branch(vec![], commands.clone(), vec![])), failed(false));
+        let otherwise = branch(vec![(k(), Condition::Present)], vec![], commands.clone());
+        assert_eq!(fixture.rejected(otherwise), failed(true));
+
+        let txn = Txn {
+            required: Requirements { success: true, ..Default::default() },
+            ..Txn::new(vec![], commands)
+        };
+        assert_eq!(fixture.rejected(Command::Txn(txn.clone())), failed(false));
+        assert_eq!(fixture.rejected(Command::Prepare(Prepare::lock(TxnId(1), txn))), failed(false));
+    }
+}
+
+#[test]
+fn missing_key_is_no_failure_for_reads_deletions_and_changes_of_the_ttl() {
+    let mut fixture = Fixture::new();
+    let none = Condition::None;
+    let then = vec![Command::Get(Get::full(k())), delete(none), touch(5, none), persist(none), set("v")];
+
+    assert!(matches!(fixture.run(branch(vec![], then, vec![])), Reply::Branched { succeeded: true, .. }));
+    assert_eq!(fixture.entry().value, "v");
+}
+
+#[test]
+fn only_write_of_a_branch_fails_alone() {
+    let then = vec![incr(1, None), Command::Get(Get::full(k()))];
+    let replies = vec![Reply::Rejected(Rejection::Missing), Reply::Found(None)];
+    assert_eq!(
+        Fixture::new().run(branch(vec![], then, vec![])),
+        Reply::Branched { succeeded: true, replies }
+    );
+}
+
+/// `CACHE.ONCE` wraps a transaction in a branch, and must keep the behaviour of `MULTI`.
+#[test]
+fn rejected_command_of_a_guarded_transaction_does_not_stop_others() {
+    let mut fixture = Fixture::new();
+    let txn = Command::Txn(Txn::new(vec![], vec![incr(1, None), set("v")]));
+
+    fixture.run(Command::Guarded(Guarded::new(txn, None, None)));
+    assert_eq!(fixture.entry().value, "v");
 }
 
 /// The group must also own the keys of the branch that is not taken, because the choice is only known at

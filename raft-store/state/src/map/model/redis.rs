@@ -16,7 +16,22 @@ impl Model {
     pub(super) fn branch(&mut self, c: &Branch) -> Result<Reply, Rejection> {
         let succeeded = c.compared.iter().all(|(key, condition)| self.current(key, *condition).is_ok());
         let chosen = if succeeded { &c.then } else { &c.otherwise };
-        let replies = chosen.iter().map(|c| self.command(c).unwrap_or_else(Reply::Rejected)).collect();
+        let before = self.clone();
+        let replies: Vec<Reply> =
+            chosen.iter().map(|c| self.command(c).unwrap_or_else(Reply::Rejected)).collect();
+
+        let writes = chosen.iter().filter(|c| c.written_keys().count() > 0).count();
+        for (position, reply) in replies.iter().enumerate().filter(|_| writes > 1) {
+            let Reply::Rejected(rejection) = reply else { continue };
+            let changes_ttl = matches!(chosen[position], Command::Touch(_) | Command::Persist(_));
+            if !(changes_ttl && *rejection == Rejection::Missing) {
+                *self = before;
+                let failed = |cause| FailedOperation { is_in_else: !succeeded, position, cause };
+                return Err(FailureCause::of(rejection)
+                    .map(failed)
+                    .map_or(rejection.clone(), Rejection::OperationFailed));
+            }
+        }
         Ok(Reply::Branched { succeeded, replies })
     }
 

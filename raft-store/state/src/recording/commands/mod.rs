@@ -185,6 +185,7 @@ fn each_command_matches_its_recording() {
     recording.variants::<EventClass>("EventClass");
     recording.variants::<ExpireCondition>("ExpireCondition");
     recording.variants::<Expiry>("Expiry");
+    recording.variants::<FailureCause>("FailureCause");
     recording.variants::<FieldOp>("FieldOp");
     recording.variants::<Invalidation>("Invalidation");
     recording.variants::<Overflow>("Overflow");

@@ -1,5 +1,7 @@
 //! The cases of transactions, idempotent requests and proposals, and of the rules for a whole log entry.
 
+use quorate_primitives::version::ClusterVersion;
+
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
@@ -57,6 +59,12 @@ fn cross_group_transactions(cases: &mut Cases) {
 
     cases.entry("locks its keys", &[prepared()]);
     cases.entry("pipeline", &[Command::Prepare(Prepare { is_pipeline: true, ..prepare() })]);
+    if cases.version > ClusterVersion::V3 {
+        let txn = Txn { required: Requirements { success: true }, ..prepare().txn };
+        let required = Command::Prepare(Prepare { txn, ..prepare() });
+        cases.entry("all succeed", std::slice::from_ref(&required));
+        cases.entry("failed operation", &[set("number", "v"), required]);
+    }
     cases.entry("conflict", &[prepared(), Command::Prepare(Prepare { id: TxnId(3), ..prepare() })]);
     cases.entry("failed condition", &[delete("text"), prepared()]);
     cases.entry("after a resolver", &[resolve(), prepared()]);

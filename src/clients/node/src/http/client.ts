@@ -177,7 +177,7 @@ export class Client extends LoadingCache {
 
   /**
    * Executes `then` if every comparison is true, and `else` otherwise. It is atomic, also for keys of different groups.
-   * A false condition of an operation fails only that operation, so use `compare` to guard all of them.
+   * If an operation of a branch with several writes fails, none is applied, and the call throws its error.
    */
   transaction<const Then extends readonly Operation[] = [], const Else extends readonly Operation[] = []>(
     transaction: Transaction<Then, Else>,

@@ -59,6 +59,25 @@ async fn copies_at_all_nodes_get_the_versions_that_the_keys_really_have() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failure_of_an_operation_is_replayed_after_its_cause_has_gone() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let client = cluster.client(0);
+
+    for (name, key) in [("one-group", "{b}n"), ("two-groups", "a")] {
+        client.put("/v1/kv/default/b", r#"{"value":"text"}"#).await.json(201);
+        let request = txn(name, &json!({ "then": increments(&[key, "b"]) }));
+        let first = request.stored(client).await;
+        first.not_applied(422, "not-a-number");
+
+        client.delete("/v1/kv/default/b").await.json(200);
+        request.assert_replays(client, &first).await;
+        assert_missing(client, "b").await;
+    }
+    assert_missing(client, "a").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copy_gets_the_branch_and_the_reads_of_the_first_execution() {
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
     let client = cluster.client(0);
@@ -68,7 +87,7 @@ async fn copy_gets_the_branch_and_the_reads_of_the_first_execution() {
         {"op": "get", "key": "b"},
         {"op": "incr", "key": "c", "init": 0},
         {"op": "get", "key": "a"},
-        {"op": "set", "key": "b", "value": "x", "if_absent": true},
+        {"op": "touch", "key": "a", "ttl_ms": 1000},
     ]);
     let with_else = txn("else", &json!({"compare": compare, "then": increments(&KEYS), "else": otherwise}));
     let without_else = txn("no-else", &json!({"compare": compare, "then": increments(&KEYS)}));
@@ -76,7 +95,7 @@ async fn copy_gets_the_branch_and_the_reads_of_the_first_execution() {
 
     let taken = with_else.stored(client).await;
     assert_eq!(taken.json(200)["succeeded"], false);
-    assert_eq!(each(&taken.json(200), "status"), json!([200, 200, 404, 412]));
+    assert_eq!(each(&taken.json(200), "status"), json!([200, 200, 404, 404]));
     assert_eq!(each(&taken.json(200), "value"), json!(["old", 1, null, null]));
     let skipped = without_else.stored(client).await;
     assert_eq!(skipped.json(200)["results"], json!([]));

@@ -215,6 +215,7 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::IdempotencyBudgetFull { .. }
         | Rejection::RequestExpired { .. }
         | Rejection::Skipped
+        | Rejection::OperationFailed(_)
         | Rejection::EarlierWriteNotStored
         | Rejection::ResultNotStored
         | Rejection::OverBudget

@@ -827,6 +827,7 @@ impl Overlay {
             dry_run_epoch: Some(optimistic.namespace_epoch),
             allows_oom: self.memory.allows_oom(),
             unlocks,
+            required: Default::default(),
         };
 
         let has_messages = !self.messages.is_empty();

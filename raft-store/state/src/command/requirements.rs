@@ -1,0 +1,86 @@
+//! What the commands of a transaction must achieve, or else none of them is applied.
+//!
+//! The map cannot roll back, so such commands first run on a scratch map, which is a copy of their keys. A
+//! prepare runs there anyway.
+
+use quorate_primitives::mutant;
+use quorate_primitives::version::ClusterVersion;
+
+use super::{Command, Condition, Delete, Persist, Rejection, Reply, ReplyShape, Touch};
+use crate::map::TtlMap;
+use crate::rejection::{FailedOperation, FailureCause};
+
+/// The requirements of a transaction. By default it has none, like `MULTI`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Requirements {
+    /// No command may fail. Otherwise the transaction is rejected with [`Rejection::OperationFailed`].
+    pub success: bool,
+}
+
+impl Requirements {
+    /// Returns the requirements of the commands that a request executes.
+    #[inline]
+    pub fn of(commands: &[Command], shape: ReplyShape, version: ClusterVersion) -> Self {
+        if version <= ClusterVersion::V3 {
+            return Self::default();
+        }
+
+        let mut writes = commands.iter().filter(|command| command.written_keys().next().is_some());
+        Self { success: shape == ReplyShape::Branch && commands.len() > 1 && writes.nth(1).is_some() }
+    }
+
+    /// Returns whether only a dry run can show that the commands meet the requirements.
+    #[inline]
+    pub(super) fn needs_dry_run(self, commands: &[Command]) -> bool {
+        self.success && commands.iter().any(can_fail)
+    }
+
+    /// Checks the requirement of success against the replies to the commands.
+    pub(super) fn check_success(
+        self,
+        commands: &[Command],
+        replies: &[Reply],
+        is_in_else: bool,
+    ) -> Result<(), Rejection> {
+        if !self.success || mutant!(IgnoreFailedOperation) {
+            return Ok(());
+        }
+
+        for (position, (command, reply)) in commands.iter().zip(replies).enumerate() {
+            match (command, reply) {
+                // Like a read or a deletion, a change of the TTL has nothing to do for a missing key.
+                (Command::Touch(_) | Command::Persist(_), Reply::Rejected(Rejection::Missing)) => {}
+                (_, Reply::Rejected(rejection)) => {
+                    let cause = FailureCause::of(rejection).ok_or_else(|| rejection.clone())?;
+                    return Err(Rejection::OperationFailed(FailedOperation { is_in_else, position, cause }));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn can_fail(command: &Command) -> bool {
+    match command {
+        Command::Set(set) => !set.always_succeeds(),
+        Command::Delete(Delete { condition, .. })
+        | Command::Touch(Touch { condition, .. })
+        | Command::Persist(Persist { condition, .. }) => *condition != Condition::None,
+        _ => true,
+    }
+}
+
+impl TtlMap {
+    /// Executes commands on a copy of their keys, and lets `check` judge the replies. If it rejects them, the
+    /// bytes that they have charged count towards this map's budget, because the work was done.
+    pub(super) fn check_dry_run(
+        &mut self,
+        commands: &[Command],
+        check: impl FnOnce(Vec<Reply>, &Self) -> Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
+        let mut scratch = self.scratch_copy(&commands.iter().flat_map(Command::keys).collect());
+        let replies = scratch.apply_nested(commands);
+        check(replies, self).inspect_err(|_| self.budget = scratch.budget)
+    }
+}
