@@ -148,6 +148,19 @@ pub enum Rejection {
     /// An operation of a branch with several writes has failed, so none was applied.
     #[error("operation {} failed, so none was applied: {}", .0.position, Rejection::from(.0.cause))]
     OperationFailed(FailedOperation),
+    /// The request changes a key after it has read it, and the result of that read is too large for an
+    /// idempotency record. In a batch, the read's record has this too, as the reason to refuse later writes.
+    #[error(
+        "not executed, because the request changes a key that it has read, and a retry could not get that \
+         result: it has {bytes} bytes, and an idempotency record holds {bytes_max}; read the key first and \
+         then write it with its version as the condition, or raise --idempotency-memory"
+    )]
+    ReadNotStored {
+        /// The size of the result.
+        bytes: u64,
+        /// The size of the largest record.
+        bytes_max: u64,
+    },
 }
 
 /// The operation whose failure has kept its branch from being applied.
@@ -237,6 +250,7 @@ impl Rejection {
             | Self::RequestExpired { .. }
             | Self::Skipped
             | Self::OperationFailed(_)
+            | Self::ReadNotStored { .. }
             | Self::ResultNotStored => false,
         }
     }

@@ -82,6 +82,7 @@ pub fn idempotency_error(rejection: &Rejection) -> Option<Error> {
             Error::not_applied(ErrorKind::QueueFull, detail()).retry_after_ms(*retry_after_ms)
         }
         Rejection::EarlierWriteNotStored => Error::not_applied(ErrorKind::Timeout, detail()),
+        Rejection::ReadNotStored { .. } => Error::not_applied(ErrorKind::TooLarge, detail()),
         Rejection::Skipped => Error::not_applied(ErrorKind::Conflict, detail()),
         // The outcome is unknown, because an earlier copy may have been applied, although this one was not.
         Rejection::RequestExpired { .. } => Error::unknown(ErrorKind::RequestExpired, detail()),

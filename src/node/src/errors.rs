@@ -80,6 +80,7 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::Skipped
         | Rejection::EarlierWriteNotStored
         | Rejection::ResultNotStored
+        | Rejection::ReadNotStored { .. }
         | Rejection::InvalidArgument(_)
         | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
         Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,

@@ -219,10 +219,13 @@ impl Node {
 
         let replays = self.inner.requests.reader.read_records(&requests, deadline).await;
         for ((guarded, result), replay) in refused.into_iter().zip(replays) {
-            // The record of a skipped operation only says that it was refused, and the refusal says why.
+            // The record of a skipped operation only says that it was refused, and the refusal says why. That
+            // of a large read is the result of the later writes, and not its own.
             if let Ok(Some(mut replayed)) = replay
                 && unwrap_result(guarded, &mut replayed).is_ok()
                 && replayed.reply != Reply::Rejected(Rejection::Skipped)
+                && !(guarded.is_read()
+                    && matches!(replayed.reply, Reply::Rejected(Rejection::ReadNotStored { .. })))
             {
                 *result = Ok(replayed);
             }

@@ -12,7 +12,7 @@ use quorate_primitives::time::GroupTime;
 use quorate_primitives::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-use super::idempotency_record::{ANY_DIGEST, RecordAdmission};
+use super::idempotency_record::{ANY_DIGEST, RecordAdmission, unstored_read};
 use super::{
     Access, Branch, Command, CommandCodec, Condition, Fence, IdempotentRequest, LockValue, Rejection,
     ReplicatedCommand, Reply, Txn, put_reply, reply, version_1,
@@ -31,7 +31,8 @@ use crate::map::{KeyLocation, RequestKind, TtlMap};
 ///   [transient](Rejection::is_transient) rejection. Nothing has changed.
 /// - A [`Reply::Branched`] that has changed nothing, because all commands were rejected transiently, or
 ///   because the client [waits for a lock](super::AcquireLock::waits).
-/// - A [`Reply::Branched`] that is too large to be stored. Later copies get [`Rejection::ResultNotStored`].
+/// - A [`Reply::Branched`] that is too large to be stored. Later copies get [`Rejection::ResultNotStored`],
+///   or execute the read of a batch again. A request that changes what it has read is refused instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guarded {
     /// The identity of the request, if it has an idempotency key. The boxes in this type keep every
@@ -105,6 +106,11 @@ impl Guarded {
         commands.all(|command| matches!(command, Command::Delete(_) | Command::ReleaseLock(_)))
     }
 
+    /// Returns whether this is a read of a batch, which has a record because its key is written later.
+    pub fn is_read(&self) -> bool {
+        self.shape == ReplyShape::Single && matches!(self.branch.then[..], [Command::Get(_)])
+    }
+
     fn kind(&self, map: &TtlMap) -> RequestKind {
         if map.cluster_version() == ClusterVersion::V1 {
             return version_1::kind(self, map);
@@ -129,9 +135,36 @@ impl Guarded {
         fence.check(lock.map(|lock| lock.fence))
     }
 
-    fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+    fn execute(&self, admission: Option<RecordAdmission>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.check_fence(map)?;
-        self.branch.execute(self.shape, map)
+        self.branch.execute(self.shape, self.request.as_deref().zip(admission), map)
+    }
+
+    /// Applies a read of a batch. If its result is too large for a record, the record makes the group refuse
+    /// the batch's later writes of the key, so every copy can simply read the key again.
+    fn apply_read(&self, request: &IdempotentRequest, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        match request.replay(map)? {
+            Some(Reply::Stored(record)) if unstored_read(&record).is_some() => {
+                return self.execute(None, map);
+            }
+            Some(stored) => return Ok(stored),
+            None => {}
+        }
+
+        let admission = request.admit(RequestKind::Ordinary, map)?;
+        let result = self.execute(None, map).unwrap_or_else(Reply::Rejected);
+        if !is_final(&self.branch, &result) {
+            return Ok(result);
+        }
+
+        let fitting = || request.fitting_record(admission, map.time_ms(), &result, map);
+        let (record, reply) = match request.inherited_refusal(map).map_or_else(fitting, Err) {
+            Ok(record) => (record.clone(), Reply::Stored(record)),
+            Err(refusal) if refusal.is_transient() => return Err(refusal),
+            Err(refusal) => (request.marker(admission, map.time_ms(), refusal), result),
+        };
+        request.store(&record, map);
+        Ok(reply)
     }
 }
 
@@ -161,13 +194,19 @@ impl ReplicatedCommand for Guarded {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let Some(request) = &self.request else { return self.execute(map) };
+        let Some(request) = &self.request else { return self.execute(None, map) };
+        if self.is_read() && map.cluster_version() > ClusterVersion::V3 {
+            return self.apply_read(request, map);
+        }
         if let Some(stored) = request.replay(map)? {
             return Ok(stored);
         }
 
         let admission = request.admit(self.kind(map), map)?;
-        let result = self.execute(map).unwrap_or_else(Reply::Rejected);
+        let result = match request.inherited_refusal(map) {
+            Some(refusal) => Reply::Rejected(refusal),
+            None => self.execute(Some(admission), map).unwrap_or_else(Reply::Rejected),
+        };
         if !is_final(&self.branch, &result) {
             return Ok(result);
         }
@@ -233,11 +272,9 @@ impl StoreResult {
 }
 
 impl AdmittedResult<'_> {
-    /// Completes the result with `own`, the replies to the other commands of this share, and stores it.
-    /// Returns the command's reply. A prepare passes its `scratch` map, which then gets the record.
-    pub(super) fn store(self, own: &[Reply], map: &mut TtlMap, scratch: Option<&mut TtlMap>) -> Reply {
-        let StoreResult { request, result, time_ms, positions, .. } = self.store;
-        let is_marker = **result == Reply::Rejected(Rejection::ResultNotStored);
+    /// Returns the result with `own`, the replies to the other commands of this share, and its time.
+    fn complete(&self, own: &[Reply], map: &TtlMap) -> (Reply, GroupTime) {
+        let StoreResult { result, time_ms, positions, .. } = self.store;
         let time_ms = time_ms.unwrap_or(map.time_ms());
 
         // Each group has its own clock, so the times in this share's replies are converted to that of the
@@ -249,6 +286,26 @@ impl AdmittedResult<'_> {
                 replies.insert(position.min(replies.len()), reply.clone().shifted(by_ms));
             }
         }
+        (result, time_ms)
+    }
+
+    /// Checks that [`Self::store`] would store the whole result.
+    pub(super) fn check_fits(&self, own: &[Reply], map: &TtlMap) -> Result<(), Rejection> {
+        match self.complete(own, map) {
+            // The coordinator sends this in place of a result that is too large already.
+            (Reply::Rejected(refusal @ Rejection::ReadNotStored { .. }), _) => Err(refusal),
+            (result, time_ms) => {
+                self.store.request.fitting_record(self.admission, time_ms, &result, map).map(drop)
+            }
+        }
+    }
+
+    /// Completes the result and stores it. Returns the command's reply. A prepare passes its `scratch` map,
+    /// which then gets the record.
+    pub(super) fn store(self, own: &[Reply], map: &mut TtlMap, scratch: Option<&mut TtlMap>) -> Reply {
+        let request = &self.store.request;
+        let (result, time_ms) = self.complete(own, map);
+        let is_marker = result == Reply::Rejected(Rejection::ResultNotStored);
 
         let (record, reply) = request.record_of(self.admission, time_ms, result, map);
         request.store(&record, scratch.unwrap_or(map));

@@ -189,7 +189,7 @@ impl IdempotentRequest {
             version_1::check_budget(self, kind, map).map(|()| RecordPool::Budget)?
         } else {
             let pool = map.pool_with_space(owner, kind, &self.terms, 0);
-            pool.ok_or_else(|| map.budget_full(owner, kind, &self.terms))?
+            pool.ok_or_else(|| map.budget_full(owner, kind, &self.terms, 0))?
         };
 
         if let Some(earlier) = &self.follows
@@ -200,31 +200,53 @@ impl IdempotentRequest {
         Ok(RecordAdmission { kind, pool })
     }
 
-    /// Returns the record of a result, or `None` if that does not fit into the memory for records.
-    fn fitting_record(
+    /// Returns [`Rejection::ReadNotStored`] if the previous operation on this key in the batch has that as
+    /// its record. This operation then gets it too, so it reaches all later ones.
+    pub(super) fn inherited_refusal(&self, map: &TtlMap) -> Option<Rejection> {
+        let earlier = map.admit(KeyLocation::of(self.follows.as_ref()?), Condition::None).ok()??;
+        unstored_read(&earlier.to_entry().value)
+    }
+
+    /// Returns the refusal of a request that must store a result of this size, if no record can hold it.
+    pub fn refusal_of_size(&self, bytes: usize) -> Option<Rejection> {
+        let bytes_max = self.record_bytes_max();
+        (bytes > bytes_max)
+            .then_some(Rejection::ReadNotStored { bytes: bytes as u64, bytes_max: bytes_max as u64 })
+    }
+
+    /// Returns the record of a result. It fails with [`Rejection::ReadNotStored`] if that is too large, and
+    /// with a transient rejection if the pools are merely full.
+    pub(super) fn fitting_record(
         &self,
         admission: RecordAdmission,
         time_ms: GroupTime,
         result: &Reply,
         map: &TtlMap,
-    ) -> Option<Bytes> {
-        if result.data_bytes() > self.record_bytes_max() {
-            return None;
-        }
+    ) -> Result<Bytes, Rejection> {
+        self.refusal_of_size(result.data_bytes()).map_or(Ok(()), Err)?;
         let record = self.encode(admission.pool, time_ms, result);
 
         // A small record may overdraw its pool. Otherwise the last request before a refusal would lose its
         // result, however small that is.
         if record.len() <= IDEMPOTENCY_SMALL_RECORD_BYTES_MAX {
-            return Some(record);
+            return Ok(record);
         }
-        if record.len() > self.record_bytes_max() {
-            return None;
-        }
+        self.refusal_of_size(record.len()).map_or(Ok(()), Err)?;
 
-        let owner = self.record_key.namespace();
-        let pool = map.pool_with_space(owner, admission.kind, &self.terms, record.len() as u64)?;
-        Some(if pool == admission.pool { record } else { self.encode(pool, time_ms, result) })
+        let (owner, bytes) = (self.record_key.namespace(), record.len() as u64);
+        let pool = map.pool_with_space(owner, admission.kind, &self.terms, bytes);
+        let pool = pool.ok_or_else(|| map.budget_full(owner, admission.kind, &self.terms, bytes))?;
+        Ok(if pool == admission.pool { record } else { self.encode(pool, time_ms, result) })
+    }
+
+    /// Returns the record that contains a rejection in place of the result.
+    pub(super) fn marker(
+        &self,
+        admission: RecordAdmission,
+        time_ms: GroupTime,
+        rejection: Rejection,
+    ) -> Bytes {
+        self.encode(admission.pool, time_ms, &Reply::Rejected(rejection))
     }
 
     /// Returns the record of a request that was executed at `time_ms`, and the reply. The request has taken
@@ -242,10 +264,8 @@ impl IdempotentRequest {
         }
 
         match self.fitting_record(admission, time_ms, &result, map) {
-            Some(record) => (record.clone(), Reply::Stored(record)),
-            None => {
-                (self.encode(admission.pool, time_ms, &Reply::Rejected(Rejection::ResultNotStored)), result)
-            }
+            Ok(record) => (record.clone(), Reply::Stored(record)),
+            Err(_) => (self.marker(admission, time_ms, Rejection::ResultNotStored), result),
         }
     }
 
@@ -269,6 +289,18 @@ impl IdempotentRequest {
         put_value(&mut record, &(self.terms.group, time_ms));
         put_reply(&mut record, result);
         record.into()
+    }
+}
+
+/// Returns the content of a record if that is [`Rejection::ReadNotStored`].
+pub(super) fn unstored_read(record: &Bytes) -> Option<Rejection> {
+    // A large result need not be decoded.
+    if record.len() > IDEMPOTENCY_SMALL_RECORD_BYTES_MAX {
+        return None;
+    }
+    match IdempotencyRecord::decode(record.clone()).ok()?.result {
+        Reply::Rejected(refusal @ Rejection::ReadNotStored { .. }) => Some(refusal),
+        _ => None,
     }
 }
 

@@ -4,9 +4,11 @@
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 
+use super::idempotency_record::RecordAdmission;
 use super::work::TxnWork;
 use super::{
-    Command, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply, ReplyShape, Requirements,
+    Command, CommandCodec, Condition, IdempotentRequest, Rejection, ReplicatedCommand, Reply, ReplyShape,
+    Requirements,
 };
 use crate::map::{KeyLocation, TtlMap};
 
@@ -41,8 +43,13 @@ impl Branch {
         self.then.len().max(self.otherwise.len())
     }
 
-    /// Applies the branch in place of a command of this shape.
-    pub(super) fn execute(&self, shape: ReplyShape, map: &mut TtlMap) -> Result<Reply, Rejection> {
+    /// Applies the branch in place of a command of this shape. With `record`, the caller stores the result.
+    pub(super) fn execute(
+        &self,
+        shape: ReplyShape,
+        record: Option<(&IdempotentRequest, RecordAdmission)>,
+        map: &mut TtlMap,
+    ) -> Result<Reply, Rejection> {
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());
@@ -52,9 +59,17 @@ impl Branch {
         // no rollback.
         TxnWork::of(chosen.iter(), |key| map.scan_bytes(key)).check()?;
 
-        let required = Requirements::of(chosen, shape, map.cluster_version());
+        let required =
+            Requirements::of(chosen, shape, record.map(|(request, _)| request), map.cluster_version());
         if required.needs_dry_run(chosen) {
-            map.check_dry_run(chosen, |replies, _| required.check_success(chosen, &replies, !succeeded))?;
+            map.check_dry_run(chosen, |replies, map| {
+                required.check_success(chosen, &replies, !succeeded)?;
+                if let Some((request, admission)) = record.filter(|_| required.stored_result) {
+                    let result = Reply::Branched { succeeded, replies };
+                    request.fitting_record(admission, map.time_ms(), &result, map)?;
+                }
+                Ok(())
+            })?;
         }
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }
@@ -66,7 +81,7 @@ impl ReplicatedCommand for Branch {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        self.execute(ReplyShape::Branch, map)
+        self.execute(ReplyShape::Branch, None, map)
     }
 }
 

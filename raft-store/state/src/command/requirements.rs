@@ -3,10 +3,12 @@
 //! The map cannot roll back, so such commands first run on a scratch map, which is a copy of their keys. A
 //! prepare runs there anyway.
 
+use std::collections::BTreeSet;
+
 use quorate_primitives::mutant;
 use quorate_primitives::version::ClusterVersion;
 
-use super::{Command, Condition, Delete, Persist, Rejection, Reply, ReplyShape, Touch};
+use super::{Command, Condition, Delete, IdempotentRequest, Persist, Rejection, Reply, ReplyShape, Touch};
 use crate::map::TtlMap;
 use crate::rejection::{FailedOperation, FailureCause};
 
@@ -15,24 +17,37 @@ use crate::rejection::{FailedOperation, FailureCause};
 pub struct Requirements {
     /// No command may fail. Otherwise the transaction is rejected with [`Rejection::OperationFailed`].
     pub success: bool,
+    /// The result must fit into the request's idempotency record, because the transaction changes data that
+    /// it has read. A client that lost the first response could otherwise never get that data.
+    pub stored_result: bool,
 }
 
 impl Requirements {
     /// Returns the requirements of the commands that a request executes.
     #[inline]
-    pub fn of(commands: &[Command], shape: ReplyShape, version: ClusterVersion) -> Self {
+    pub fn of(
+        commands: &[Command],
+        shape: ReplyShape,
+        request: Option<&IdempotentRequest>,
+        version: ClusterVersion,
+    ) -> Self {
         if version <= ClusterVersion::V3 {
             return Self::default();
         }
 
         let mut writes = commands.iter().filter(|command| command.written_keys().next().is_some());
-        Self { success: shape == ReplyShape::Branch && commands.len() > 1 && writes.nth(1).is_some() }
+        Self {
+            success: shape == ReplyShape::Branch && commands.len() > 1 && writes.nth(1).is_some(),
+            stored_result: request.is_some()
+                && commands.iter().any(Command::may_return_data)
+                && changes_what_it_reads(commands),
+        }
     }
 
     /// Returns whether only a dry run can show that the commands meet the requirements.
     #[inline]
     pub(super) fn needs_dry_run(self, commands: &[Command]) -> bool {
-        self.success && commands.iter().any(can_fail)
+        self.stored_result || self.success && commands.iter().any(can_fail)
     }
 
     /// Checks the requirement of success against the replies to the commands.
@@ -59,6 +74,17 @@ impl Requirements {
         }
         Ok(())
     }
+}
+
+/// Returns whether a command writes a key whose data it, or an earlier command, returns.
+fn changes_what_it_reads(commands: &[Command]) -> bool {
+    let mut read = BTreeSet::new();
+    commands.iter().any(|command| {
+        if command.may_return_data() {
+            read.extend(command.keys());
+        }
+        command.written_keys().any(|key| read.contains(key))
+    })
 }
 
 fn can_fail(command: &Command) -> bool {

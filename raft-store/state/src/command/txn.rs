@@ -24,6 +24,7 @@ use crate::map::{KeyLocation, TtlMap};
 const IS_DRY_RUN: u8 = 1;
 const ALLOWS_OOM: u8 = 2;
 const REQUIRES_SUCCESS: u8 = 4;
+const REQUIRES_STORED_RESULT: u8 = 8;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
@@ -116,8 +117,16 @@ impl Txn {
 
     /// Checks the replies that the commands have got on a scratch map against the requirements. A share does
     /// not know its branch, so the coordinator completes the description of a failed operation.
-    pub(super) fn check_replies(&self, replies: &[Reply]) -> Result<(), Rejection> {
-        self.required.check_success(&self.commands, replies, false)
+    pub(super) fn check_replies(
+        &self,
+        replies: &[Reply],
+        record: Option<&AdmittedResult<'_>>,
+        map: &TtlMap,
+    ) -> Result<(), Rejection> {
+        self.required.check_success(&self.commands, replies, false)?;
+        record
+            .filter(|_| self.required.stored_result)
+            .map_or(Ok(()), |record| record.check_fits(replies, map))
     }
 }
 
@@ -146,7 +155,7 @@ impl ReplicatedCommand for Txn {
 
         let (commands, _) = self.split_result();
         if self.required.needs_dry_run(commands) {
-            map.check_dry_run(commands, |replies, _| self.check_replies(&replies))?;
+            map.check_dry_run(commands, |replies, map| self.check_replies(&replies, record.as_ref(), map))?;
         }
 
         let first_event = map.events().recorded().len();
@@ -175,6 +184,9 @@ impl CommandCodec for Txn {
         if self.required.success {
             flags |= REQUIRES_SUCCESS;
         }
+        if self.required.stored_result {
+            flags |= REQUIRES_STORED_RESULT;
+        }
         put_value(out, &(&self.watched, flags, self.unlocks));
         if let Some(epoch) = self.dry_run_epoch {
             put_value(out, &epoch);
@@ -184,7 +196,7 @@ impl CommandCodec for Txn {
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let (watched, flags, unlocks): (_, u8, _) = input.value()?;
-        if flags & !(IS_DRY_RUN | ALLOWS_OOM | REQUIRES_SUCCESS) != 0 {
+        if flags & !(IS_DRY_RUN | ALLOWS_OOM | REQUIRES_SUCCESS | REQUIRES_STORED_RESULT) != 0 {
             return Err(DecodeError::Unknown { what: "transaction flags", value: flags.into() });
         }
         let dry_run_epoch = if flags & IS_DRY_RUN != 0 { Some(input.value()?) } else { None };
@@ -194,7 +206,10 @@ impl CommandCodec for Txn {
             dry_run_epoch,
             allows_oom: flags & ALLOWS_OOM != 0,
             unlocks,
-            required: Requirements { success: flags & REQUIRES_SUCCESS != 0 },
+            required: Requirements {
+                success: flags & REQUIRES_SUCCESS != 0,
+                stored_result: flags & REQUIRES_STORED_RESULT != 0,
+            },
         })
     }
 }

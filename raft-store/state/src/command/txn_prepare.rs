@@ -73,7 +73,7 @@ impl Prepare {
         let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
 
         // A transaction has committed once all groups have prepared, so this is the last chance to refuse it.
-        self.txn.check_replies(&replies)?;
+        self.txn.check_replies(&replies, record.as_ref(), map)?;
 
         // If the transaction has `Notify` commands, their keyspace events replace those of its other
         // commands on the same keys.

@@ -322,16 +322,17 @@ impl TtlMap {
         })
     }
 
-    /// Returns the rejection of a request for which no pool has space.
+    /// Returns the rejection of a request for which no pool has more than `bytes` left.
     pub(crate) fn budget_full(
         &self,
         owner: NamespaceId,
         kind: RequestKind,
         terms: &RecordTerms,
+        bytes: u64,
     ) -> Rejection {
         let times = terms.pools(kind).filter_map(|pool| {
             let Allowance { used, allowed } = self.allowance(pool, owner, kind, terms);
-            self.keyspace.records().time_of_space(pool, owner, used.saturating_sub(allowed))
+            self.keyspace.records().time_of_space(pool, owner, (used + bytes).saturating_sub(allowed))
         });
         let wait_ms = times.min().map_or(0, |time| time.ms_since(self.time_ms()));
 

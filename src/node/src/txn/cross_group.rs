@@ -224,7 +224,12 @@ impl OptimisticWork for DependentWrite<'_> {
             None => guarded.map_or(&[][..], |guarded| &guarded.branch.then),
         };
         let shape = guarded.map_or(ReplyShape::Branch, |guarded| guarded.shape);
-        let required = Requirements::of(executed, shape, coordinator.router.storage.cluster_version());
+        let required = Requirements::of(
+            executed,
+            shape,
+            keyed.map(|(_, request)| request),
+            coordinator.router.storage.cluster_version(),
+        );
 
         let txn = Txn { dry_run_epoch, required, ..Txn::new(watched, commands) };
         let written = match keyed {
@@ -282,7 +287,11 @@ async fn commit_with_record(
         // A group has refused its part of the transaction because of the size of its data. Store the
         // refusal, so that a repetition of the request is refused too.
         Some(WriteOk {
-            reply: Reply::Rejected(refusal @ (Rejection::TooCostly | Rejection::OverBudget)),
+            reply:
+                Reply::Rejected(
+                    refusal
+                    @ (Rejection::TooCostly | Rejection::OverBudget | Rejection::ReadNotStored { .. }),
+                ),
             ..
         }) => store_refusal(guarded, request, refusal, Vec::new(), optimistic).await,
         written => Ok(written),

@@ -100,10 +100,13 @@ impl IdempotentTxn<'_> {
         }
 
         // A result that the group would not store need not be sent to it.
-        if store.result.data_bytes() > store.request.record_bytes_max() {
-            *store.result = Reply::Rejected(Rejection::ResultNotStored);
+        if let Some(refusal) = store.request.refusal_of_size(store.result.data_bytes()) {
+            let is_refused = self.txn.required.stored_result;
+            *store.result = Reply::Rejected(if is_refused { refusal } else { Rejection::ResultNotStored });
         }
 
+        // The group may have no other command of the transaction, and thus no share yet.
+        share.required = self.txn.required;
         share.commands.push(Command::StoreResult(store));
         share
     }

@@ -6,6 +6,7 @@
 //!   copy.
 //! - A request whose stored result is a refusal is never applied. One whose stored result is a success is
 //!   applied, with the versions that the result names.
+//! - No write is applied after a read of its key whose result was not stored.
 //! - An operation fails only if the comparisons of its branch hold at that moment.
 //! - Writes under a lock keep the order of their fencing tokens.
 //! - A request owns a lock only with the fencing token in its stored result.
@@ -23,7 +24,7 @@ use quorate_state::map::Entry;
 
 use super::flush::Retention;
 use super::generator::{fenced_log, pair};
-use super::request::{Request, Write, is_refusal_of_copy};
+use super::request::{Kind, Request, Write, is_refusal_of_copy};
 
 /// The keys of the workload in the healed cluster.
 #[derive(Debug, Default)]
@@ -117,6 +118,13 @@ pub(super) fn check(requests: &[Arc<Request>], flushed: usize, state: &FinalStat
 
     for request in &protected {
         let retention = Retention::of(request.number, flushed);
+
+        // The read of a batch may be executed again, unless the write after it was applied.
+        let is_applied = |next: &Arc<Request>| state.position_of(&next.write.command).is_some();
+        if request.kind == Kind::BatchRead && !requests.get(request.number + 1).is_some_and(is_applied) {
+            continue;
+        }
+
         let checked =
             check_results(&request.write).and_then(|()| check_effects(&request.write, retention, state));
         checked.map_err(|problem| format!("{problem}: {request:?}"))?;
@@ -265,7 +273,8 @@ fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String>
 /// Checks the lock owners that refused acquisitions have reported. If a late copy of a request had taken
 /// the lock again, they would show a token that its owner never received.
 fn check_lock_owners(requests: &[&Request]) -> Result<(), String> {
-    for request in requests {
+    for request in requests.iter().filter(|request| matches!(request.write.command, Command::AcquireLock(_)))
+    {
         let first = request.write.results.lock().stored.first().cloned();
         let Some(Reply::Found(Some(entry))) = first.map(|written| written.reply) else { continue };
         let seen = LockValue::parse(&entry.value).map_err(|rejection| rejection.to_string())?;

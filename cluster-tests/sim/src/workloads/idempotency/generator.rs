@@ -15,7 +15,8 @@ use quorate_node::{Fence, lock_key};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::{
-    AcquireLock, Append, Branch, Command, Condition, Content, Delete, Expiry, Incr, ReleaseLock, Set, Txn,
+    AcquireLock, Append, Branch, Command, Condition, Content, Delete, Expiry, Get, Incr, ReleaseLock, Set,
+    Txn,
 };
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -45,11 +46,15 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>], plan: &Plan
     let flag = key(&format!("once-flag-{}", random.random_range(0..FLAGS)));
     let granted = earlier.iter().rev().find_map(|request| request.granted_lock());
 
-    // Until the cluster version rises, a branch is applied even if one of its operations fails.
-    let choices = if plan.raises_version { 17 } else { 21 };
+    // Until the cluster version rises, a write is applied after a failed operation or an unstored read.
+    let choices = if plan.raises_version { 17 } else { 24 };
+    let batch_read = earlier.last().filter(|last| last.kind == Kind::BatchRead);
 
     let mut fence = None;
     let (kind, command) = match (random.random_range(0..choices), granted) {
+        _ if let Some(log) = batch_read.and_then(|read| read.write.command.key()) => {
+            (Kind::BatchWrite, append(log.clone(), number, 0))
+        }
         (0..2, _) => (Kind::Single, increment(number, 0)),
         (2..4, _) => (Kind::Single, set_if_absent(flag, number)),
         (4..6, _) => (Kind::Single, Command::Delete(Delete { key: flag, condition: Condition::None })),
@@ -69,13 +74,16 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>], plan: &Plan
         }
         (17, _) => (Kind::Transaction, failing_transaction(random, flag, number)),
         (18..21, _) => (Kind::Transaction, toggle_pair(number)),
+        (21..23, _) => (Kind::ReadingTransaction, reading_transaction(random, number)),
+        (23, _) => (Kind::BatchRead, Command::Get(Get::full(log(random)))),
         _ => {
             let acquire = AcquireLock::new(lock(), number.to_string(), LOCK_TTL_MS);
             (Kind::Single, Command::AcquireLock(acquire))
         }
     };
 
-    let validity_ms = validity_ms(random);
+    // Only a record that expires soon may use the free memory, which a small budget needs.
+    let validity_ms = if kind.is_sent_in_steps() { Some(VALIDITY_MS_MAX) } else { validity_ms(random) };
     Request { number, kind, write: write(command), fence, validity_ms, valid_until_ms: OnceLock::new() }
 }
 
@@ -129,6 +137,15 @@ fn failing_transaction(random: &mut StdRng, flag: Key, number: usize) -> Command
 
     let otherwise = vec![increment(number, 1)];
     Command::Branch(Branch { compared: vec![(flag, Condition::Absent)], then, otherwise })
+}
+
+/// Returns a transaction that reads a log and then appends to it. Its record is in the group of the log, or
+/// in that of its counter.
+fn reading_transaction(random: &mut StdRng, number: usize) -> Command {
+    let log = log(random);
+    let mut commands = vec![Command::Get(Get::full(log.clone())), append(log, number, 0)];
+    commands.insert(random.random_range(0..=2), increment(number, 0));
+    Command::Txn(Txn::new(Vec::new(), commands))
 }
 
 /// Returns the keys of the pair, which are in different groups if there are several.

@@ -27,7 +27,7 @@ use self::batch::Batch;
 use self::checks::FinalState;
 use self::flush::Flushes;
 use self::generator::VALIDITY_MS_MAX;
-use self::request::{Kind, Request};
+use self::request::{Deviation, Kind, Request};
 use super::final_read::{READ_WITHIN_NS, read_keys};
 use super::keys::operation_generator;
 use crate::cluster::Cluster;
@@ -46,6 +46,9 @@ const CANCELLED_FRACTION: f64 = 0.2;
 /// Some copies stall between their acceptance and their proposal. This is how long such a stall may last
 /// beyond the time for which the request is valid, in ms.
 const STALL_MARGIN_MS_MAX: u64 = 1000;
+/// The largest of the small budgets for records, in bytes. A record may take a quarter of its budget, and
+/// the logs that requests read grow to a few hundred bytes.
+const SMALL_BUDGET_BYTES_MAX: u64 = 1000;
 /// The longest time from the end of one pause of a coordinator until the next may be planned, in ns.
 const PAUSE_INTERVAL_NS_MAX: u64 = 3 * SECOND;
 /// About how many replication round trips a coordinator needs for a transaction, including its reads.
@@ -143,11 +146,18 @@ impl IdempotencyWorkload {
         let request = self.requests[number].clone();
         let is_transaction = request.kind == Kind::Transaction;
 
+        let mut deviation = Deviation::default();
         if let Some(validity_ms) = request.validity_ms
             && self.random.random_bool(0.2)
         {
-            let stall_ms = self.random.random_range(validity_ms / 2..=validity_ms + STALL_MARGIN_MS_MAX);
-            return machine.spawn(move |node| async move { request.send_stalled(&node, stall_ms).await });
+            deviation.stall_ms =
+                self.random.random_range(validity_ms / 2..=validity_ms + STALL_MARGIN_MS_MAX);
+        }
+        if request.kind.is_sent_in_steps() && self.random.random_bool(0.5) {
+            deviation.budget_bytes = Some(self.random.random_range(0..=SMALL_BUDGET_BYTES_MAX));
+        }
+        if deviation.stall_ms > 0 || request.kind.is_sent_in_steps() {
+            return machine.spawn(move |node| async move { request.send_in_steps(&node, deviation).await });
         }
 
         let patience = self.patience(&cluster.plan);

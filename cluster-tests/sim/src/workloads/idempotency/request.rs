@@ -28,6 +28,29 @@ pub(super) enum Kind {
     Single,
     /// One command on several keys, which are usually in several groups.
     Transaction,
+    /// A read and an append to the same key, and a write of another one. Some copies come from a node whose
+    /// records are too small for the read's result.
+    ReadingTransaction,
+    /// The read of a batch, whose copies have such records too. The next request appends to its key.
+    BatchRead,
+    /// The append that follows the record of a `BatchRead`.
+    BatchWrite,
+}
+
+impl Kind {
+    /// Returns whether the copies need terms or a predecessor that `Node::write` would not give them.
+    pub(super) fn is_sent_in_steps(self) -> bool {
+        !matches!(self, Self::Single | Self::Transaction)
+    }
+}
+
+/// How a copy that is sent in steps differs from the others.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Deviation {
+    /// How long the node waits between accepting the copy and proposing it, in ms.
+    pub(super) stall_ms: u64,
+    /// The budget for records, in place of the node's. The free memory still takes those of a legal size.
+    pub(super) budget_bytes: Option<u64>,
 }
 
 /// What all copies of a request have in common.
@@ -85,27 +108,35 @@ impl Request {
         });
     }
 
-    /// Like [`Self::send`], but the node waits for `stall_ms` between accepting the copy and proposing it.
-    pub(super) async fn send_stalled(&self, node: &ClusterNode, stall_ms: u64) {
+    /// Like [`Self::send`], with a deviation.
+    pub(super) async fn send_in_steps(&self, node: &ClusterNode, deviation: Deviation) {
         let Some(key) = self.begin_copy(node) else { return };
-        self.write.record(self.write_stalled(node, &key, stall_ms).await);
+        self.write.record(self.write_in_steps(node, &key, deviation).await);
     }
 
     /// Performs the steps of `Node::write` one by one, and sleeps between them. Computation
     /// takes no simulated time, so a pause of the process could never fall between these steps.
-    async fn write_stalled(
+    async fn write_in_steps(
         &self,
         node: &ClusterNode,
         key: &IdempotencyKey,
-        stall_ms: u64,
+        deviation: Deviation,
     ) -> Result<WriteOk> {
         let command = self.write.command.clone();
-        let request = key.request(scope_of(&command), b"");
+        let mut request = key.request(scope_of(&command), b"");
+        if self.kind == Kind::BatchWrite {
+            let read = IdempotencyKey { name: name_of(self.number - 1), ..IdempotencyKey::default() };
+            request.follows = Some(read.request(scope_of(&command), b"").record_key);
+        }
+
         let mut command =
             Command::Guarded(Guarded::new(command, self.fence.clone().map(Box::new), Some(request)));
         node.set_record_terms(&mut command)?;
+        if let Command::Guarded(Guarded { request: Some(request), .. }) = &mut command {
+            request.terms.budget_bytes = deviation.budget_bytes.unwrap_or(request.terms.budget_bytes);
+        }
 
-        sleep(Duration::from_millis(stall_ms)).await;
+        sleep(Duration::from_millis(deviation.stall_ms)).await;
 
         let deadline = Instant::now() + COPY_TIMEOUT;
         let mut result = node.requests().write(&command, Acknowledge::AfterCommit, deadline).await;
@@ -124,7 +155,7 @@ impl Request {
 
         self.write.results.lock().possible_executions += 1;
 
-        let name = format!("request-{}", self.number).into_bytes();
+        let name = name_of(self.number);
         let valid_until_ms = self.valid_until_ms.get().copied();
         Some(IdempotencyKey {
             name,
@@ -160,6 +191,10 @@ impl Write {
             }
         }
     }
+}
+
+fn name_of(number: usize) -> Vec<u8> {
+    format!("request-{number}").into_bytes()
 }
 
 fn scope_of(command: &Command) -> RecordScope<'_> {

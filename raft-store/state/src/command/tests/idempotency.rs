@@ -212,14 +212,73 @@ fn write_of_a_batch_waits_for_the_record_of_the_previous_one() {
 fn large_result_leaves_a_marker() {
     let mut fixture = Fixture::new();
     fixture.run(set(&"x".repeat(request(1, None).record_bytes_max())));
-    let mut take = once(request(1, None), Command::Get(Get::full(k())));
-    take.branch.then.push(delete(Condition::None));
-    assert!(matches!(fixture.run(Command::Guarded(take.clone())), Reply::Branched { .. }));
+    let commands = vec![append(b"x", Content::Octets), Command::Get(Get::full(k()))];
+    let grow = Command::Guarded(once(request(1, None), Command::Txn(Txn::new(Vec::new(), commands))));
+    assert!(matches!(fixture.run(grow.clone()), Reply::Branched { .. }));
 
     fixture.run(set("new"));
-    let copy = fixture.run(Command::Guarded(take));
-    assert_eq!(result_of(&copy), Reply::Rejected(Rejection::ResultNotStored));
+    assert_eq!(result_of(&fixture.run(grow)), Reply::Rejected(Rejection::ResultNotStored));
     assert_eq!(fixture.entry().value, "new");
+}
+
+fn take(request: Box<IdempotentRequest>) -> Command {
+    let commands = vec![Command::Get(Get::full(k())), delete(Condition::None)];
+    Command::Guarded(once(request, Command::Txn(Txn::new(Vec::new(), commands))))
+}
+
+/// Returns the operation of a batch that follows the one named `name - 1`.
+fn following(name: u8) -> Box<IdempotentRequest> {
+    Box::new(IdempotentRequest { follows: Some(request(name - 1, None).record_key), ..*request(name, None) })
+}
+
+fn is_read_not_stored(reply: &Reply) -> bool {
+    matches!(result_of(reply), Reply::Rejected(Rejection::ReadNotStored { .. }))
+}
+
+#[test]
+fn transaction_that_changes_a_value_too_large_for_its_record_is_refused_for_good() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(request(1, None).record_bytes_max())));
+    assert!(is_read_not_stored(&fixture.run(take(request(1, None)))));
+    assert_eq!(fixture.entry().version, 1);
+
+    fixture.run(set("small"));
+    assert!(is_read_not_stored(&fixture.run(take(request(1, None)))));
+    assert_eq!(fixture.entry().value, "small");
+}
+
+#[test]
+fn unstored_read_of_a_batch_stops_all_later_writes_of_its_key() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(request(1, None).record_bytes_max())));
+    let read = |request| Command::Guarded(once(request, Command::Get(Get::full(k()))));
+    assert!(matches!(fixture.run(read(request(1, None))), Reply::Branched { .. }));
+
+    // Neither a skipped write nor a read that would fit lets the rest of the batch continue.
+    fixture.run(set("small"));
+    assert!(is_read_not_stored(&fixture.run(Command::Guarded(Guarded::skip(k(), following(2))))));
+    assert!(matches!(fixture.run(read(following(3))), Reply::Branched { .. }));
+    assert!(is_read_not_stored(&fixture.run(Command::Guarded(once(following(4), delete(Condition::None))))));
+
+    assert_eq!(fixture.run(read(request(1, None))), only(Reply::Found(Some(Box::new(fixture.entry())))));
+}
+
+#[test]
+fn read_before_a_write_waits_for_space_in_a_full_pool() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(request(1, None).record_bytes_max() - 1_000)));
+    let read = |name| Command::Guarded(once(request(name, None), Command::Get(Get::full(k()))));
+    for name in 1..=3 {
+        result_of(&fixture.run(read(name)));
+    }
+
+    for refused in [read(4), take(request(4, None))] {
+        assert!(matches!(fixture.rejected(refused), Rejection::IdempotencyBudgetFull { .. }));
+    }
+
+    fixture.tick(100);
+    assert!(matches!(result_of(&fixture.run(take(request(4, None)))), Reply::Branched { .. }));
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
 }
 
 #[test]

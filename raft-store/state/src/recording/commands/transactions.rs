@@ -60,7 +60,7 @@ fn cross_group_transactions(cases: &mut Cases) {
     cases.entry("locks its keys", &[prepared()]);
     cases.entry("pipeline", &[Command::Prepare(Prepare { is_pipeline: true, ..prepare() })]);
     if cases.version > ClusterVersion::V3 {
-        let txn = Txn { required: Requirements { success: true }, ..prepare().txn };
+        let txn = Txn { required: Requirements { success: true, stored_result: false }, ..prepare().txn };
         let required = Command::Prepare(Prepare { txn, ..prepare() });
         cases.entry("all succeed", std::slice::from_ref(&required));
         cases.entry("failed operation", &[set("number", "v"), required]);
@@ -127,6 +127,19 @@ fn idempotent_requests(cases: &mut Cases) {
     cases.entry("out of order", &[guarded(incr("number"), IdempotentRequest { follows, ..request() })]);
     let entries = vec![(STEP_MS, batch(&[once()])), (5000, batch(&[])), (STEP_MS, batch(&[once()]))];
     cases.log(kind_of(&once()), "expired record", entries);
+
+    if cases.version > ClusterVersion::V3 {
+        // No value fits into a record of this budget.
+        let terms = RecordTerms { budget_bytes: 4, free_bytes: 1 << 20, ..request().terms };
+        let small = || IdempotentRequest { terms, ..request() };
+        let take = Command::Txn(Txn::new(Vec::new(), vec![get("number"), delete("number")]));
+        cases.entry("unstored read of a transaction", &[guarded(take, small())]);
+
+        let record_key = key("number").idempotency_record(0, b"later");
+        let later = IdempotentRequest { record_key, follows: Some(request().record_key), ..request() };
+        let read = || guarded(get("number"), small());
+        cases.entry("unstored read of a batch", &[read(), guarded(delete("number"), later), read()]);
+    }
 
     let valid = cases.version_of(&lock());
     for (name, number) in [("valid fence", valid), ("stale fence", valid - 1)] {

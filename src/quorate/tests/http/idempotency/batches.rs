@@ -114,21 +114,27 @@ async fn concurrent_copies_get_the_same_miss_and_the_same_reads_between_writes()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_that_is_too_large_to_store_is_not_executed_again_after_the_write() {
+async fn read_that_is_too_large_to_store_stops_only_the_later_writes_of_its_key() {
     let cluster =
         Cluster::single_with(|config| (config.groups, config.idempotency_memory) = (1, Some(32 << 10))).await;
     let client = cluster.client(0);
     let value = "x".repeat(64 << 10);
     client.put("/v1/kv/default/k", &json!({ "value": value }).to_string()).await.json(201);
-    let request = Keyed::batch("a", &json!([{"op": "get", "key": "k"}, {"op": "delete", "key": "k"}]));
+    let operations = json!([
+        {"op": "get", "key": "k"},
+        {"op": "delete", "key": "k"},
+        {"op": "incr", "key": "other", "init": 0},
+        {"op": "set", "key": "k", "value": "new"},
+    ]);
+    let request = Keyed::batch("a", &operations);
 
-    let first = request.send(client).await.json(200);
-    assert!(first["results"][0]["value"] == value);
-
-    // The copy must not report a miss, because the key existed before the batch deleted it.
-    let second = request.send(client).await.json(200);
-    assert_eq!(each(&second, "status"), json!([413, 200]));
-    assert_eq!(second["results"][1], first["results"][1]);
+    for _copy in 0..2 {
+        let response = request.send(client).await.json(200);
+        assert_eq!(each(&response, "status"), json!([200, 413, 200, 413]));
+        assert_eq!(each(&response, "outcome"), json!([null, "not_applied", null, "not_applied"]));
+        assert_eq!(each(&response, "stored"), json!([false, true, true, true]));
+        assert!(each(&response, "value") == json!([value, null, 1, null]));
+    }
     cluster.stop().await;
 }
 

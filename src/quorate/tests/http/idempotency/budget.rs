@@ -189,6 +189,44 @@ async fn result_that_is_too_large_to_store_is_still_executed_only_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn value_that_is_too_large_to_store_is_not_changed_by_the_request_that_reads_it() {
+    let cluster = cluster_with_budget(3, 96 << 10).await;
+    let client = cluster.client(0);
+    let value = "x".repeat(64 << 10);
+    client.put("/v1/kv/default/a", &json!({ "value": value }).to_string()).await.json(201);
+
+    // The first key selects the group of the record: that of the value, or another one.
+    let [get, delete] = ["get", "delete"].map(|op| json!({"op": op, "key": "a"}));
+    let increment = json!({"op": "incr", "key": "b", "init": 0});
+    for (number, body) in [
+        json!({"then": [get, delete]}),
+        json!({"then": [get, delete, increment]}),
+        json!({"then": [increment, get, delete]}),
+        json!({"compare": [{"key": "b", "present": true}], "else": [get, delete]}),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let request = Keyed::new(&number.to_string(), "POST", "/v1/txn", body);
+        let first = request.stored(client).await;
+        first.not_applied(413, "too-large");
+        request.assert_replays(client, &first).await;
+    }
+
+    let mut redis = crate::support::Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call(&format!("RPUSH c {}", &value[..16 << 10])).await, ":1");
+    for (number, command) in ["GETDEL a", "GETSET a new", "LPOP c"].into_iter().enumerate() {
+        let reply = redis.call(&format!("CACHE.ONCE redis-{number} {command}")).await;
+        assert!(reply.starts_with("-ERR") && reply.contains("not executed"), "{command}: {reply:.200}");
+    }
+
+    assert!(entry(client, "a").await["value"] == value);
+    assert_eq!(redis.call("LLEN c").await, ":1");
+    super::assert_missing(client, "b").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: many keys or requests"]
 async fn default_budget_takes_100_000_records_of_one_token_in_one_group() {
     let secured = AuthCluster::single().await;

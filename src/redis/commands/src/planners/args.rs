@@ -218,6 +218,7 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::OperationFailed(_)
         | Rejection::EarlierWriteNotStored
         | Rejection::ResultNotStored
+        | Rejection::ReadNotStored { .. }
         | Rejection::OverBudget
         | Rejection::TooCostly
         | Rejection::InvalidArgument(_) => Value::err(rejection),
