@@ -184,6 +184,10 @@ pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
 /// How long clients may cache a node's IP address: 30 s in Kubernetes's DNS, plus 30 s in a JVM.
 pub const DNS_CACHE_TTL_MAX: Duration = Duration::from_secs(60);
 
+/// How long a node stays away at least after a pause or a partition. Meanwhile its connections read what has
+/// waited in the kernel, which they would otherwise take for new commands.
+pub const RETURN_DELAY: Duration = Duration::from_millis(50);
+
 /// The polling interval during [`SENTINEL_SWITCH_WAIT`].
 pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 

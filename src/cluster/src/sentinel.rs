@@ -5,9 +5,11 @@
 //! removed. The master replaces itself when it shuts down or stays unready. See
 //! `docs/design/client-failover.md`.
 
+mod demotion;
+
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -82,6 +84,8 @@ pub struct Sentinel {
     started_at: Instant,
     /// Set by `resign`. This node then reports itself as stopping, so that it is not chosen again.
     has_resigned: AtomicBool,
+    /// The epoch of the successor that this node has last proposed in order to leave, or 0.
+    resigned_epoch: AtomicU64,
     /// The master, if its links are impaired (far slower than those of another voter), and since when.
     impaired: Mutex<Option<(NodeId, Instant)>>,
 }
@@ -96,6 +100,7 @@ impl Sentinel {
             status,
             started_at: Instant::now(),
             has_resigned: AtomicBool::new(false),
+            resigned_epoch: AtomicU64::new(0),
             impaired: Mutex::default(),
         }
     }
@@ -284,6 +289,9 @@ impl Sentinel {
             tracing::info!(from = ?metadata.sentinel_master, to = successor, "replacing the Sentinel master");
             metadata.sentinel_master = Some(successor);
             metadata.sentinel_epoch += 1;
+            if is_leaving {
+                self.resigned_epoch.store(metadata.sentinel_epoch, Ordering::Release);
+            }
             Ok(MetadataChange::Write(true))
         });
         updated.await

@@ -306,6 +306,10 @@ impl ControlPlane {
         );
         self.spawn("sentinel master", self.sentinel.clone().run());
         self.spawn(
+            "sentinel demotions",
+            self.sentinel.clone().follow_demotions(self.node.resp_bridge().clone()),
+        );
+        self.spawn(
             "sentinel events",
             self.sentinel.clone().publish_switches(self.node.resp_bridge().clone()),
         );

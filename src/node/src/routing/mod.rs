@@ -4,9 +4,11 @@
 //! before its deadline fails with `no-leader`, not applied. The writer handles the writes whose outcome is
 //! unknown.
 
+mod interruptions;
 mod leader_cache;
 pub(crate) mod namespace_identity;
 mod outages;
+mod presence;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,9 +23,11 @@ use quorate_telemetry::trace;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 
+use self::interruptions::Interruptions;
 use self::leader_cache::LeaderCache;
 pub use self::outages::Outage;
 use self::outages::Outages;
+pub use self::presence::{Presence, Requesters};
 use crate::deadline::left;
 use crate::errors::no_key;
 use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, ROUTE_PAUSE};
@@ -65,6 +69,7 @@ pub struct Router {
     pub(crate) metadata: LocalMetadata,
     leaders: LeaderCache,
     outages: Outages,
+    interruptions: Interruptions,
 }
 
 impl Router {
@@ -75,6 +80,7 @@ impl Router {
             metadata: LocalMetadata::default(),
             leaders: LeaderCache::default(),
             outages: Outages::default(),
+            interruptions: Interruptions::default(),
         }
     }
 

@@ -18,7 +18,7 @@ use quorate_state::command::{TxnId, decode_commands};
 use quorate_state::map::TtlMap;
 
 use super::Router;
-use crate::limits::OUTAGE_RETRY_AFTER_MS;
+use crate::limits::{LONG_OUTAGE_MIN, OUTAGE_RETRY_AFTER_MS};
 use crate::rpc::{Declined, Forwarded};
 
 /// The state of a group in which this node reaches no leader with a quorum.
@@ -37,7 +37,17 @@ pub(super) struct Outages(RwLock<BTreeMap<GroupId, Outage>>);
 impl Router {
     /// Records the groups in which this node reaches no leader with a quorum.
     pub fn set_outages(&self, outages: BTreeMap<GroupId, Outage>) {
-        *self.outages.0.write() = outages;
+        // An outage that ends here counts once more, because a client may have left since the last report.
+        let mut known = self.outages.0.write();
+        if known.values().chain(outages.values()).any(|outage| outage.duration >= LONG_OUTAGE_MIN) {
+            self.record_interruption();
+        }
+        *known = outages;
+    }
+
+    /// Returns whether the last report has an outage of this group that counts as an interruption.
+    pub(super) fn has_long_outage(&self, group: GroupId) -> bool {
+        self.outages.0.read().get(&group).is_some_and(|outage| outage.duration >= LONG_OUTAGE_MIN)
     }
 
     /// Returns whether a group has had no quorum for the request timeout. Requests do not wait for such a

@@ -71,6 +71,12 @@ impl Coordinator {
             );
             return Err(Error::not_applied(ErrorKind::Timeout, detail).into());
         };
+
+        // The node that runs the rounds cannot check the client of a forwarded request.
+        if shares.keys().any(|&group| self.router.doubts_requesters(group)) {
+            Box::pin(self.router.confirm_requesters(deadline)).await?;
+        }
+
         let node = self.round_node();
         if node == self.router.id || failures >= ROUND_FORWARDS_MAX {
             self.queue.join(shares.clone(), deadline).await

@@ -36,7 +36,7 @@ use crate::limits::{
     ROUND_LOCK_TIMEOUT_FACTOR, ROUND_PRECHECKED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
     TXN_START_TIME_AGE_MAX,
 };
-use crate::routing::wait_deadline;
+use crate::routing::{Requesters, wait_deadline};
 
 /// The requests that wait for a round at this node.
 #[derive(Debug, Default)]
@@ -66,6 +66,7 @@ struct Request {
     number: u64,
     /// Its commands for each group.
     shares: Arc<Shares>,
+    requesters: Requesters,
     /// After this time the request joins no round, so that its client learns in time that it was not
     /// applied.
     join_by: Instant,
@@ -106,8 +107,17 @@ impl RoundQueue {
                 let number = state.arrivals;
                 let shares = shares.clone();
                 let round_size_max = usize::MAX;
-                let request =
-                    Request { number, shares, join_by, deadline, lock_timeout, round_size_max, response };
+                let requesters = Requesters::current();
+                let request = Request {
+                    number,
+                    shares,
+                    requesters,
+                    join_by,
+                    deadline,
+                    lock_timeout,
+                    round_size_max,
+                    response,
+                };
                 state.waiting.insert(number, request);
                 number
             };
@@ -153,6 +163,10 @@ impl RoundQueue {
             let outage = request.shares.keys().find_map(|group| state.unavailable.get_key_value(group));
             if let Some((&group, error)) = outage {
                 next.remove().respond(Err(Failure::Leaderless(group, error.clone())));
+                continue;
+            }
+            if let Err(refusal) = request.requesters.check() {
+                next.remove().respond(Err(refusal.into()));
                 continue;
             }
             if request.join_by <= now || request.response.is_closed() {
@@ -237,7 +251,8 @@ impl Coordinator {
             round = self.precheck_round(round).await;
         }
 
-        let failure = match self.commit_round(&round).await {
+        let requesters = Requesters::joined(round.iter().map(|request| &request.requesters));
+        let failure = match requesters.scope(self.commit_round(&round)).await {
             Ok(replies) => return distribute(replies, round),
             // `Missing` means that the sender of a forwarded request has given it up (fenced it). A round
             // has no conditions, so any other rejection means that it is too large.

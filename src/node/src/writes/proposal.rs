@@ -135,7 +135,16 @@ impl Writer {
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
 
-            let attempt = |node| self.try_write(node, group, &batch, deadline);
+            let batch = &batch;
+            let attempt = |node| async move {
+                if self.router.doubts_requesters(group)
+                    && let Err(refusal) = Box::pin(self.router.confirm_requesters(deadline)).await
+                {
+                    return Attempt::Finished(Err(refusal.group(group)));
+                }
+                self.try_write(node, group, batch, deadline).await
+            };
+
             // Limit a transaction's search for a leader, because it keeps keys locked in other groups.
             let route_by = match batch.lock_timeout {
                 Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),

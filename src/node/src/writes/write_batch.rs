@@ -29,8 +29,7 @@ use super::large_command::is_large_command;
 use super::namespaces::mismatch_of;
 use super::proposal::Proposals;
 use crate::limits::GROUP_COMMIT_YIELDS_MAX;
-use crate::routing::Router;
-use crate::routing::unknown;
+use crate::routing::{Requesters, Router, unknown};
 use crate::rpc::Forwarded;
 use crate::writes::DecidedTxn;
 
@@ -41,6 +40,7 @@ struct OpenWrites {
     /// The class of the requests, or `None` for a request that is sent alone.
     class: Option<Class>,
     requests: Vec<Batch>,
+    requesters: Requesters,
     /// The total number of commands in `requests`.
     commands: usize,
     /// Their total encoded size.
@@ -113,6 +113,7 @@ impl OpenWrites {
         self.commands += request.count as usize;
         self.bytes += request.commands.len();
         self.requests.push(request);
+        self.requesters.add_current();
         match &self.trace {
             Some(first) => tracing::debug!(target: TARGET, group, batch = first.id(), "join"),
             None => self.trace = trace::current_trace(),
@@ -210,11 +211,11 @@ impl Writer {
     async fn execute_batch(self: Arc<Self>, mut execution: Execution<OpenWrites, BatchResult>) {
         let opened_at = Instant::now();
         self.gather().await;
-        let (OpenWrites { group, mut requests, trace, .. }, deadline) = execution.close();
+        let (OpenWrites { group, mut requests, requesters, trace, .. }, deadline) = execution.close();
         let open_for = opened_at.elapsed();
         let context = RequestContext::new(Protocol::Resp, trace, false);
         let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
-        let (replies, mut stats, _) = trace::with_context(context, written).await;
+        let (replies, mut stats, _) = trace::with_context(context, requesters.scope(written)).await;
         stats.timings.queued += open_for;
 
         // The batch was also refused if the group has another version (epoch) of a namespace's settings.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
+use quorate_node::routing::Presence;
 use quorate_primitives::time::BootTime;
 use quorate_runtime::client_memory::{ClientAccount, ClientMemory};
 use quorate_runtime::clock::boot_ms;
@@ -44,6 +45,8 @@ pub(crate) struct RespClient {
     pub(crate) caller: Mutex<Option<Caller>>,
     /// Accounts for the connection's buffer memory.
     pub(crate) account: Arc<ClientAccount>,
+    /// Whether the client still waits for its commands. A session over HTTP does not use it.
+    pub(crate) presence: Arc<Presence>,
     /// Name and version of the client library, as reported by the client.
     pub(crate) library: Mutex<[Bytes; 2]>,
     /// The RESP version: 2 or 3.
@@ -252,6 +255,7 @@ impl Clients {
             name: Mutex::default(),
             caller: Mutex::new(None),
             account: self.memory.open_account(),
+            presence: Arc::default(),
             library: Mutex::default(),
             protocol: AtomicI64::new(quorate_commands::protocol::encode::RespVersion::Resp2.number()),
             database: AtomicU16::new(0),

@@ -79,6 +79,10 @@ impl RedisCommands for Resp {
     fn publish_master_switch(&self, old_address: &str, new_address: &str) {
         sentinel::publish_switch(&self.shared, old_address, new_address);
     }
+
+    fn disconnect_clients_of_master(&self) {
+        sentinel::disconnect_clients(&self.shared);
+    }
 }
 
 /// Logs the audited commands of a request that is refused as a whole.

@@ -288,6 +288,16 @@ impl Broker {
         matching(&self.topics.lock(), is_shard, channel).map(|(_, found)| found.mailboxes.len()).sum()
     }
 
+    /// Returns the ids of the standalone clients that would receive a message.
+    pub(crate) fn subscriber_ids(&self, channel: &Bytes) -> BTreeSet<u64> {
+        let topics = self.topics.lock();
+        let mailboxes = matching(&topics, false, channel).flat_map(|(_, found)| &found.mailboxes);
+        mailboxes
+            .filter(|mailbox| mailbox.listener_kind == ListenerKind::Standalone)
+            .map(|mailbox| mailbox.client.id)
+            .collect()
+    }
+
     /// Disconnects the subscribers of a message that cannot be delivered.
     pub(crate) fn disconnect_subscribers(&self, is_shard: bool, channel: &Bytes) {
         disconnect(matching(&self.topics.lock(), is_shard, channel));

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Lane;
+use super::absence::Absences;
 use super::handshake::{HandshakeError, check_version};
 use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
@@ -41,6 +42,7 @@ pub(super) struct TransportContext {
     pub(super) heartbeat: Duration,
     /// Whether this node's event loop makes progress.
     pub(super) event_loop: EventLoop,
+    pub(super) absences: Absences,
     pub(super) status: StatusExchange,
     /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
@@ -72,6 +74,7 @@ impl TransportContext {
             task_monitor: TaskMonitor::default(),
             heartbeat,
             event_loop: EventLoop::default(),
+            absences: Absences::default(),
             status: StatusExchange::new(node, random::bits64(), heartbeat),
             quarantine: Quarantine::default(),
             incompatible_peers: IncompatiblePeers::default(),

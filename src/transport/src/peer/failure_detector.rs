@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::absence::AbsentPeers;
 use super::context::{LastContact, TransportContext};
 use super::echo::Traffic;
 use super::failure_detector_state::{Health, PeerState};
@@ -191,10 +192,12 @@ impl FailureDetector {
 pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
     let mut interval = tokio::time::interval(shared.context.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut absent_peers = AbsentPeers::default();
     loop {
         let due = interval.tick().await;
         shared.context.counters.event_loop_lag.lock().record(due.elapsed());
         shared.peers.count_silence(&shared.context);
+        absent_peers.disconnect_new(&shared);
         shared.context.event_loop.record_heartbeat(&shared.context);
     }
 }

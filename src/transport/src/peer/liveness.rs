@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_runtime::clock;
 use tokio::runtime::{Builder, Handle, RuntimeMetrics};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
@@ -19,6 +20,7 @@ use super::Lane;
 use super::context::{LastContact, TransportContext};
 use super::options::{SUSPECT_HEARTBEATS, stall_threshold};
 use super::shared_state::TransportShared;
+use crate::limits::STALL_MAX;
 
 /// The progress of this node's event loop.
 #[derive(Debug, Default)]
@@ -100,6 +102,12 @@ pub(super) async fn send_statuses(shared: Arc<TransportShared>, event_loop: Runt
         if is_stalled {
             context.event_loop.last_stall.record(context);
         }
+
+        // The peers ignore the notices of a longer stall.
+        if context.event_loop.last_heartbeat.ago(context) < Some(STALL_MAX) {
+            context.absences.record_statuses(clock::boot_ns(), context.heartbeat);
+        }
+
         for (node, status) in shared.peers.send_statuses(context, is_stalled) {
             // The direct link to this peer is in doubt, so also send the status on the connections that the
             // peer has opened. The liveness lane is never relayed through a third node, so the peer's

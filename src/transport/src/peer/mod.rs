@@ -27,6 +27,7 @@
 //! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
 //!   that use the old one, without losing or reordering a call.
 
+mod absence;
 mod burst;
 mod connection;
 mod context;

@@ -39,6 +39,9 @@ pub(super) const QUIET_HEARTBEATS: u32 = 2;
 pub(super) const SUSPECT_HEARTBEATS: u32 = 4;
 /// The number of missed heartbeats, in total, after which a suspected peer counts as down.
 pub(super) const DOWN_HEARTBEATS: u32 = 10;
+/// The heartbeat intervals without a status after which a node assumes that its peers have declared it down.
+/// The margin covers jitter, and the phase of their intervals.
+pub(super) const ABSENCE_HEARTBEATS: u32 = DOWN_HEARTBEATS - 2;
 /// Returns the time without a heartbeat after which the event loop counts as stalled.
 pub(super) fn stall_threshold(heartbeat: Duration) -> Duration {
     heartbeat * 3 / 2

@@ -7,7 +7,7 @@
 //! *full rate* one is sent in every interval. A route is direct, through a relay node, or in reverse, which
 //! means that the peer opens the connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -156,6 +156,11 @@ impl Peers {
                 peer.liveness.connect();
             }
         }
+    }
+
+    /// Returns the peers whose failure detectors meet a condition.
+    pub(super) fn nodes_whose(&self, is_met: impl Fn(&FailureDetector) -> bool) -> BTreeSet<NodeId> {
+        self.0.read().iter().filter(|(_, peer)| is_met(&peer.detector)).map(|(&node, _)| node).collect()
     }
 
     /// Applies the routes for the next interval, and sends the statuses that are due. Returns those that must

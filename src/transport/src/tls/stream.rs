@@ -94,6 +94,23 @@ impl Stream {
         self.ready(interest).await;
     }
 
+    /// Returns whether [`Self::closed`] would complete. It queries the kernel, because the runtime may not
+    /// have seen the event yet.
+    pub fn has_closed(&self) -> bool {
+        #[cfg(feature = "simulation")]
+        if matches!(self, Self::Simulated(_)) {
+            return false;
+        }
+
+        // A reset is reported whatever the flags are.
+        #[cfg(target_os = "linux")]
+        let flags = PollFlags::RDHUP;
+        #[cfg(not(target_os = "linux"))]
+        let flags = PollFlags::empty();
+
+        poll(&mut [PollFd::new(self, flags)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(1)
+    }
+
     async fn ready(&self, interest: Interest) {
         // An error means that the runtime is shutting down.
         let _ = match self {

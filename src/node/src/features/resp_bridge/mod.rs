@@ -115,6 +115,9 @@ pub trait RedisCommands: Send + Sync {
 
     /// Notifies this node's subscribers that the address of the Sentinel master has changed.
     fn publish_master_switch(&self, old_address: &str, new_address: &str);
+
+    /// Closes the standalone connections of a former Sentinel master, and drops their unproposed commands.
+    fn disconnect_clients_of_master(&self);
 }
 
 /// The RESP server of this node, and the connections to those of its peers.

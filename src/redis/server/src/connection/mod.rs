@@ -7,6 +7,8 @@
 //!
 //! - Commands are executed and replied to in arrival order.
 //! - Commands that were received are executed even if the client has left, up to the first blocking one.
+//!   After an interruption of the node, they are executed only if the client is still
+//!   [present](quorate_node::routing::Presence).
 //! - Memory is bounded: one incomplete command, one batch of commands, and `RESP_OUTPUT_BYTES_MAX` of
 //!   replies plus the replies of one batch. Above that limit, no more commands are read until the client
 //!   has read its replies.
@@ -141,6 +143,7 @@ pub(crate) async fn serve(
         () = client.account.evicted() => Ok(()),
         result = client.account.scope(trace::scope(Protocol::Resp, served)) => result,
     };
+    client.presence.end();
     if client.account.is_evicted() {
         tracing::warn!(addr = %client.addr, "disconnected a Redis client: client buffers exceed --client-memory-max");
     }
@@ -168,6 +171,7 @@ enum Signal {
 async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<Option<Instant>>) -> Signal {
     tokio::select! {
         () = client.killed() => Signal::Kill,
+        () = client.presence.ended() => Signal::Kill,
         deadline = stopping.wait_for(Option::is_some) => {
             Signal::Stop(deadline.ok().and_then(|deadline| *deadline).unwrap_or_else(Instant::now))
         }
@@ -199,6 +203,7 @@ impl Connection {
     }
 
     async fn serve(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> CloseReason {
+        self.renew_presence();
         loop {
             match self.execute_input(signals.as_mut()).await {
                 Ok(true) if !self.input.is_empty() => continue,
@@ -216,11 +221,37 @@ impl Connection {
                 // Boxing keeps the timer out of the future of every connection.
                 Box::pin(node.storage().await_heap()).await;
             }
+
+            let is_idle = !self.has_more_input();
             if let Err(reason) = self.wait(signals.as_mut()).await {
                 return reason;
             }
+            if is_idle {
+                self.renew_presence();
+            }
             self.time_slice = YieldBudget::default();
         }
+    }
+
+    fn renew_presence(&self) {
+        if let Some(node) = self.shared.node() {
+            self.session.client.presence.renew(&node.requests().router);
+        }
+    }
+
+    #[inline]
+    fn doubts_presence(&self) -> bool {
+        self.shared
+            .node()
+            .is_some_and(|node| self.session.client.presence.is_in_doubt(&node.requests().router))
+    }
+
+    /// Ends the connection if its client has moved on during an interruption of the node.
+    async fn check_presence(&mut self) -> Result<(), CloseReason> {
+        let Some(node) = self.shared.node() else { return Ok(()) };
+        let stream = &self.stream;
+        let is_present = self.session.client.presence.check(&node.requests().router, || stream.has_closed());
+        if is_present.await { Ok(()) } else { Err(CloseReason::ByServer) }
     }
 
     /// Returns whether any part of a command has arrived after the parsed ones.
@@ -359,7 +390,18 @@ impl Connection {
                 return Err(CloseReason::Disconnected);
             }
 
+            if self.doubts_presence() {
+                Box::pin(self.check_presence()).await?;
+            }
+
+            // Without a reply, a client that is still connected sends a dropped write to the new master.
+            let replies_at = self.output.len();
             at = self.execute_run(frames, at).await;
+            if self.session.client.presence.has_dropped_write() {
+                self.output.truncate(replies_at);
+                return Err(CloseReason::ByServer);
+            }
+
             self.session.charge_state();
             self.send()?;
             if let Some(reply) = self.session.large_reply.take() {
@@ -382,6 +424,14 @@ impl Connection {
             }
         }
 
+        // Input that the kernel has kept meanwhile is not new, although the connection has yet to read it.
+        if self
+            .shared
+            .node()
+            .is_some_and(|node| self.session.client.presence.is_outdated(&node.requests().router))
+        {
+            Box::pin(self.check_presence()).await?;
+        }
         Ok(())
     }
 
@@ -389,7 +439,10 @@ impl Connection {
     /// watched too, so that a connection reset cancels the computation.
     async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
         let client = self.session.client.clone();
-        let mut run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
+        let stream = &self.stream;
+        let run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
+        let mut run = pin!(client.presence.attend(run, || stream.has_closed()));
+
         // This task sets the `is_computing` flag itself while it polls the run, so no waker is needed to
         // notice it.
         let until_computing = poll_fn(|cx| match run.as_mut().poll(cx) {

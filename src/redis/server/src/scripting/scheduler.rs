@@ -27,6 +27,7 @@ use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
 use quorate_node::deadline::Deadline;
 use quorate_node::limits::WORKER_EXTENSION_MAX;
+use quorate_node::routing::Requesters;
 use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_primitives::key::Key;
 use quorate_primitives::task;
@@ -84,6 +85,7 @@ pub(super) struct ScriptJob {
     /// Set if another node forwarded the job, and it may write. The commit then also stores the replies, so
     /// that the other node can recover them if the response is lost.
     pub(super) delegator: Option<Delegator>,
+    pub(super) requesters: Requesters,
     pub(super) deadline: Instant,
 }
 
@@ -375,7 +377,8 @@ impl ScriptScheduler {
             expiring_hashes: Vec::new(),
             runs: 0,
         };
-        node.begin_optimistic(Deadline::on_worker(deadline, node.request_timeout())).run(batch).await
+        let optimistic = node.begin_optimistic(Deadline::on_worker(deadline, node.request_timeout()));
+        Requesters::joined(jobs.iter().map(|job| &job.requesters)).scope(optimistic.run(batch)).await
     }
 }
 
@@ -557,7 +560,15 @@ pub(super) fn panicked() -> Value {
 impl ScriptJob {
     /// Returns a job of a client of this node, outside a transaction.
     pub(super) fn new(actor: Actor, steps: Vec<JobStep>, deadline: Instant) -> Self {
-        Self { actor, steps, watched: Vec::new(), is_transaction: false, delegator: None, deadline }
+        Self {
+            actor,
+            steps,
+            watched: Vec::new(),
+            is_transaction: false,
+            delegator: None,
+            requesters: Requesters::current(),
+            deadline,
+        }
     }
 
     /// Returns whether the job consists only of data commands outside `MULTI`. The time limit of scripts

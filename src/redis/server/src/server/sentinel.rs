@@ -43,6 +43,14 @@ pub(crate) fn publish_switch(shared: &RespShared, old_address: &str, new_address
     shared.broker.publish(false, &Bytes::from_static(SWITCH_MASTER.as_bytes()), &Bytes::from(text));
 }
 
+/// Ends the standalone connections, except those that use this node as a Sentinel and wait for its events.
+pub(crate) fn disconnect_clients(shared: &RespShared) {
+    let listeners = shared.broker.subscriber_ids(&Bytes::from_static(SWITCH_MASTER.as_bytes()));
+    for client in shared.standalone.all().iter().filter(|client| !listeners.contains(&client.id)) {
+        client.presence.end();
+    }
+}
+
 pub(super) async fn run(call: &Call<'_>) -> Value {
     if call.session.listener_kind == ListenerKind::Cluster {
         return Value::err("SENTINEL is not available on the cluster port: use the standalone port");

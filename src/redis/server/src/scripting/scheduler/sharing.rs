@@ -24,6 +24,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_node::deadline::Deadline;
+use quorate_node::routing::Requesters;
 use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::{GroupId, task};
@@ -163,7 +164,8 @@ impl ScriptScheduler {
         let started_at = Instant::now();
         let jobs = scripts.iter().map(|(_, queued)| queued.job.clone()).collect();
         let batch = SharedBatch { scheduler: &self, node: &node, jobs };
-        let attempt = node.begin_optimistic(Deadline::fixed(deadline)).run(batch);
+        let requesters = Requesters::joined(scripts.iter().map(|(_, queued)| &queued.job.requesters));
+        let attempt = requesters.scope(node.begin_optimistic(Deadline::fixed(deadline)).run(batch));
         let results = match AssertUnwindSafe(attempt).catch_unwind().await {
             Ok(Ok(results)) => results,
             Ok(Err(BatchFailure { reply, fault: BatchFault::Unknown })) => vec![Err(reply); scripts.len()],

@@ -41,6 +41,7 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
         watched: Vec::new(),
         is_transaction: false,
         delegator: None,
+        requesters: Requesters::default(),
         deadline: Instant::now() + Duration::from_secs(600),
     })
 }

@@ -1,0 +1,78 @@
+"""Routes the peer connections of a cluster through proxies, which can cut a node off without any privilege."""
+
+import contextlib
+import os
+import socket
+import threading
+from pathlib import Path
+
+from support import HOST
+from support.cluster import Cluster, Node
+from support.processes import free_port
+
+
+def has_socket(node: Node, port: int) -> bool:
+    """Returns whether a node's process has a TCP socket with this local port."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    names = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+    with contextlib.suppress(OSError):
+        for descriptor in Path(f"/proc/{node.popen.pid}/fd").iterdir():
+            with contextlib.suppress(OSError):
+                if os.readlink(descriptor) in names:
+                    return True
+    return False
+
+
+class PeerNetwork:
+    """Create it before the cluster starts. As in TCP, the data that a partition holds up arrives when it heals."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.nodes = cluster.nodes
+        self.connected = {node.id: threading.Event() for node in self.nodes}
+        self.heal()
+        cluster.testbed.callback(self.heal)
+
+        addresses = {node.id: (HOST, free_port()) for node in self.nodes}
+        seeds = ",".join(f"{host}:{port}" for host, port in addresses.values())
+        for node in self.nodes:
+            listener = cluster.testbed.enter_context(socket.create_server(addresses[node.id]))
+            cluster.testbed.callback(listener.shutdown, socket.SHUT_RDWR)
+            threading.Thread(target=self.accept, args=(listener, node), daemon=True).start()
+            node.command[node.command.index("--seeds") + 1] = seeds
+            node.command += ["--advertise-peer", "{}:{}".format(*addresses[node.id])]
+
+    def isolate(self, node: Node) -> None:
+        self.connected[node.id].clear()
+
+    def heal(self) -> None:
+        for connected in self.connected.values():
+            connected.set()
+
+    def accept(self, listener: socket.socket, target: Node) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                caller, (_, port) = listener.accept()
+                threading.Thread(target=self.relay, args=(caller, port, target), daemon=True).start()
+
+    def relay(self, caller: socket.socket, port: int, target: Node) -> None:
+        ends = [target, *(node for node in self.nodes if node.popen and has_socket(node, port))]
+        with caller, contextlib.suppress(OSError), socket.create_connection((HOST, target.peer)) as callee:
+            back = threading.Thread(target=self.copy, args=(callee, caller, ends), daemon=True)
+            back.start()
+            self.copy(caller, callee, ends)
+            back.join()
+
+    def copy(self, source: socket.socket, sink: socket.socket, ends: list[Node]) -> None:
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
+                self.await_link(ends)
+                sink.sendall(data)
+
+        self.await_link(ends)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def await_link(self, ends: list[Node]) -> None:
+        for node in ends:
+            self.connected[node.id].wait()
