@@ -10,7 +10,7 @@ use quorate_api::types::{
 };
 use quorate_config::online::SettingView;
 use quorate_group::{FrequencyChunk, KeyAccesses, ReplicaDigests};
-use quorate_node::metadata::{BootstrapPlan, ClusterMetadata};
+use quorate_node::metadata::{BootstrapPlan, ClusterMetadata, NodeRecord};
 use quorate_node::storage::Shortage;
 use quorate_recording::{Recording, Value, json};
 use quorate_telemetry::trace::SlowRequest;
@@ -108,6 +108,9 @@ fn bootstrap(recording: &mut Recording) {
         "BOOTSTRAP_PREPARE request",
         &[json!({"coordinator": applicant, "store": "t"})],
     );
+    let mut moved = node_record();
+    (moved["moves"], moved["move_id"]) = (2.into(), 3.into());
+    recording.json::<NodeRecord>("record of a node that has moved", &[moved]);
     recording.json::<BootstrapPlan>("BOOTSTRAP_COMMIT request", &and_at_version_4(plan, "cluster_version"));
     recording
         .json::<Objection>("BOOTSTRAP_PREPARE and BOOTSTRAP_COMMIT response", &[Value::Null, json!("why")]);

@@ -277,7 +277,8 @@ impl ControlPlane {
         self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
-        self.spawn("copy check", copy_check::stop_if_refused(storage.clone()));
+        let address = self.bootstrap.applicant().spec.peer;
+        self.spawn("copy check", copy_check::stop_if_refused(storage.clone(), address));
         self.spawn("duplicated nodes", duplicated_nodes::record(storage.clone()));
         self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());

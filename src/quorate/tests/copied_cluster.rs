@@ -23,7 +23,7 @@ impl Machine {
     }
 
     /// Copies the directory of a stopped or paused node of the cluster `original` to the cluster `copy`.
-    fn copy_original(&self, copy: &str, id: usize) {
+    pub(crate) fn copy_original(&self, copy: &str, id: usize) {
         fs::create_dir_all(self.directory.path().join(copy)).unwrap();
         let copied =
             Command::new("cp").arg("-R").args([self.data("original", id), self.data(copy, id)]).status();
@@ -48,17 +48,17 @@ impl Machine {
         }
     }
 
-    fn replace_original(&self, name: &str, id: usize) {
+    pub(crate) fn replace_original(&self, name: &str, id: usize) {
         let arguments = ["repair", "--replace-original", "--yes", "--data-dir"];
         let output = quorate().args(arguments).arg(self.data(name, id)).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
-    fn identity(&self, name: &str, id: usize) -> Value {
+    pub(crate) fn identity(&self, name: &str, id: usize) -> Value {
         serde_json::from_slice(&fs::read(self.data(name, id).join("node.json")).unwrap()).unwrap()
     }
 
-    async fn await_recorded(&self, name: &str, id: usize, port: u16) {
+    pub(crate) async fn await_recorded(&self, name: &str, id: usize, port: u16) {
         eventually("the node records its address", async || {
             (self.identity(name, id)["address"]["recorded"] == self.address(port)).then_some(())
         })
@@ -97,7 +97,7 @@ impl Node {
         self.assert_stops_as_copy().await;
     }
 
-    async fn assert_stops_as_copy(&self) {
+    pub(crate) async fn assert_stops_as_copy(&self) {
         let log = self.failure().await;
         for expected in
             ["is a copy of node", "keep both", "backup create", "backup restore", "--replace-original"]
@@ -113,7 +113,7 @@ impl Node {
     }
 
     /// Writes a key, and returns its version.
-    async fn put(&self, key: &str) -> u64 {
+    pub(crate) async fn put(&self, key: &str) -> u64 {
         let response = Client::new(self.http).put(&format!("/v1/kv/default/{key}"), r#"{"value":"v"}"#).await;
         response.json(201)["version"].as_u64().unwrap()
     }

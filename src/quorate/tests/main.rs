@@ -26,6 +26,7 @@ mod memory_release;
 mod metrics_and_alerts;
 mod mirror;
 mod misconfiguration;
+mod moved_nodes;
 mod old_metadata;
 mod operator_messages;
 mod orchestration;

@@ -15,11 +15,14 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_api::types::NodeSpec;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
-use quorate_node::metadata::ClusterMetadata;
+use quorate_node::errors::conflict;
+use quorate_node::metadata::{ClusterMetadata, NodeRecord};
 use quorate_node::rpc;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
+use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::random;
+use quorate_transport::peer::{DirectoryMoves, Move};
 
 use super::bootstrap::seed_addresses;
 use crate::admin::AdminClient;
@@ -29,6 +32,9 @@ use crate::limits::{
     ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
 };
 use crate::reconcile_failures::Failures;
+
+const OUTDATED: &str = "this node has moved with another data directory, so this one is outdated; stop this process, \
+    and see \"A copy of a data directory\" in docs/operations/runbook.md";
 
 /// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]
@@ -153,7 +159,7 @@ impl AddressDiscovery {
 
     /// Adopts the addresses in the metadata, except where a newer one has been discovered.
     pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
-        self.learn_move_counts(metadata);
+        self.learn_moves(metadata);
 
         let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
         let mut others: Addresses = others.map(|(&node, record)| (node, record.peer.clone())).collect();
@@ -172,20 +178,23 @@ impl AddressDiscovery {
     }
 
     /// Refuses, also after a restart, the directories that the peers' moves have left behind.
-    fn learn_move_counts(&self, metadata: &ClusterMetadata) {
+    fn learn_moves(&self, metadata: &ClusterMetadata) {
         let mut file = self.storage.identity.lock();
-        let mut peer_moves = BTreeMap::new();
+        let stored = file.identity.peer_moves();
+
+        let mut moves = BTreeMap::new();
         for (&node, record) in metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id) {
-            if let Some(moves) = record.moves.max(file.identity.peer_moves.get(&node).copied()) {
-                self.storage.transport.raise_move_count(node, moves);
-                peer_moves.insert(node, moves);
+            let latest = stored.get(&node).copied().unwrap_or_default().merged(record.latest_move());
+            if latest.count > 0 {
+                self.storage.transport.learn_move(node, latest);
+                moves.insert(node, latest);
             }
         }
 
-        if peer_moves != file.identity.peer_moves
-            && let Err(error) = file.set_peer_moves(peer_moves)
+        if moves != stored
+            && let Err(error) = file.set_peer_moves(&moves)
         {
-            tracing::warn!("failed to save the peers' move counts: {error:#}");
+            tracing::warn!("failed to save the peers' moves: {error:#}");
         }
     }
 
@@ -223,15 +232,20 @@ impl AddressDiscovery {
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
     /// the metadata, because the meta leader would otherwise keep sending to the old address.
     pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>, failures: &Failures) {
-        // A directory that is marked as a copy has a count that it may claim only once the mark is removed.
         let moves = {
             let identity = &self.storage.identity.lock().identity;
-            Some(identity.address.moves()).filter(|&moves| moves > 0 && identity.original.is_none())
+            // A directory that is marked as a copy has a move that it may claim only once the mark is removed.
+            if identity.original.is_some() {
+                return;
+            }
+            identity.address.moves()
         };
 
         let current = |metadata: &ClusterMetadata| {
-            let record = metadata.nodes.get(&self.storage.id);
-            record.is_none_or(|me| me.spec(self.storage.id) == self.me && me.moves >= moves)
+            metadata.nodes.get(&self.storage.id).is_none_or(|me| {
+                me.spec(self.storage.id) == self.me
+                    && move_to_publish(metadata, me, moves) == Some(me.latest_move())
+            })
         };
         let is_member = |metadata: &ClusterMetadata| metadata.nodes.contains_key(&self.storage.id);
 
@@ -239,13 +253,15 @@ impl AddressDiscovery {
             Some(metadata) if current(metadata) => Ok(is_member(metadata)),
             _ => {
                 let update = self.metadata.update(|metadata| {
-                    if current(metadata) {
+                    let Some(me) = metadata.nodes.get(&self.storage.id).filter(|_| !current(metadata)) else {
                         return Ok(MetadataChange::Keep(is_member(metadata)));
-                    }
+                    };
+                    let latest = move_to_publish(metadata, me, moves).ok_or_else(|| conflict(OUTDATED))?;
+
                     if metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
                         return Ok(MetadataChange::Keep(false));
                     }
-                    metadata.nodes.entry(self.storage.id).and_modify(|me| me.moves = me.moves.max(moves));
+                    metadata.nodes.entry(self.storage.id).and_modify(|me| me.set_latest_move(latest));
                     Ok(MetadataChange::Write(true))
                 });
                 update.await
@@ -264,11 +280,27 @@ impl AddressDiscovery {
     fn record_own_address(&self) {
         let mut file = self.storage.identity.lock();
         let address = file.identity.address.accepted(&self.me.peer);
-        if self.storage.own_config.accepts_peers
-            && file.identity.address != address
-            && let Err(error) = file.set_address(address)
+
+        // If the directory was marked as a copy meanwhile, its pending move is not the one that was published.
+        if !self.storage.own_config.accepts_peers
+            || file.identity.address == address
+            || file.identity.original.is_some()
         {
-            tracing::warn!("failed to save this node's address: {error:#}");
+            return;
+        }
+
+        match file.set_address(address) {
+            Ok(()) => self.storage.transport.set_own_moves(file.identity.address.moves()),
+            Err(error) => tracing::warn!("failed to save this node's address: {error:#}"),
         }
     }
+}
+
+/// Returns the move that this node's `record` should have, or `None` if the move in that record has left this
+/// directory behind. Members that had missed the move have then admitted a stray, which must not overwrite the
+/// address of the real node.
+fn move_to_publish(metadata: &ClusterMetadata, record: &NodeRecord, own: DirectoryMoves) -> Option<Move> {
+    let id = own.latest.id.filter(|_| metadata.cluster_version > ClusterVersion::V3);
+    let published = record.latest_move();
+    (!own.is_outdated_by(published)).then(|| published.merged(Move { id, ..own.latest }))
 }

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use quorate_config::Config;
-use quorate_node::storage::Storage;
-use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
+use quorate_node::storage::{IdentityFile, NodeIdentity, OwnAddress, Storage};
 use quorate_primitives::NodeId;
 use quorate_transport::peer::{Duplicate, NewcomerRefusal, Transport};
 
@@ -51,9 +50,9 @@ pub(crate) fn respond_to_copies(identity: &NodeIdentity, transport: &Transport) 
     if let Some(cluster) = &identity.cluster {
         transport.set_cluster(cluster.numeric_id()?);
     }
-    transport.raise_move_count(identity.node, identity.address.moves());
-    for (&peer, &moves) in &identity.peer_moves {
-        transport.raise_move_count(peer, moves);
+    transport.set_own_moves(identity.address.moves());
+    for (peer, latest) in identity.peer_moves() {
+        transport.learn_move(peer, latest);
     }
 
     transport.accept();
@@ -72,8 +71,15 @@ pub(crate) async fn check(
 ) -> anyhow::Result<()> {
     // `recorded` is the last address that the cluster has accepted for this directory. `pending` is the
     // address of a later start, which it has not accepted yet. The original may run at either.
-    let OwnAddress { recorded, pending, recorded_moves } = file.identity.address.clone();
-    if !config.accepts_peers || recorded.as_deref() == Some(address) {
+    let OwnAddress { recorded, pending, .. } = file.identity.address.clone();
+    if !config.accepts_peers {
+        return Ok(());
+    }
+    if recorded.as_deref() == Some(address) {
+        // An older build may have left a pending move without an id.
+        if let Some(pending) = &pending {
+            begin_move(file, transport, pending);
+        }
         return Ok(());
     }
     let Some(cluster) = &file.identity.cluster else {
@@ -85,15 +91,9 @@ pub(crate) async fn check(
     tracing::info!(recorded, address, "this node's address has changed; checking that it is not a copy");
     let own = recorded.iter().chain(&pending);
     let addrs: BTreeSet<String> = own.chain(cluster.peers.values()).chain(&config.seeds).cloned().collect();
-    let original = match transport.find_duplicate(&addrs, recorded_moves, COPY_CHECK_TIMEOUT).await {
+    let original = match transport.find_duplicate(&addrs, COPY_CHECK_TIMEOUT).await {
         None => {
-            // A full disk must not keep a node from moving. The move then does not count, because the node
-            // would have a lower count after its next restart.
-            let moved = OwnAddress { recorded, pending: Some(address.to_owned()), recorded_moves };
-            if let Err(error) = file.set_address(moved) {
-                tracing::warn!("failed to save this node's address: {error:#}");
-            }
-            transport.raise_move_count(config.id, file.identity.address.moves());
+            begin_move(file, transport, address);
             return Ok(());
         }
         Some(Duplicate { addr, relay: None }) => format!("at {addr}"),
@@ -103,8 +103,20 @@ pub(crate) async fn check(
     mark_as_copy(config, file, &original)
 }
 
+/// Stores a pending move to `address`, and then states it in the handshakes.
+fn begin_move(file: &mut IdentityFile, transport: &Transport, address: &str) {
+    // A full disk must not keep a node from moving. The move then does not count, because the node would have
+    // a lower count after its next restart.
+    let moving = file.identity.address.moving_to(address);
+    if let Err(error) = file.set_address(moving) {
+        tracing::warn!("failed to save this node's address: {error:#}");
+    }
+    transport.set_own_moves(file.identity.address.moves());
+}
+
 /// Background task that marks the data directory and stops the node if a member refuses it as a newcomer.
-pub(crate) async fn stop_if_refused(storage: Arc<Storage>) {
+/// `address` is its advertised peer address.
+pub(crate) async fn stop_if_refused(storage: Arc<Storage>, address: String) {
     let refusal = storage.transport.refused_as_newcomer().await;
     let mut file = storage.identity.lock();
     let original = match &refusal {
@@ -118,8 +130,8 @@ pub(crate) async fn stop_if_refused(storage: Arc<Storage>) {
     if let NewcomerRefusal::Outdated { moves, .. } = refusal
         && file.identity.original.is_some()
     {
-        let address = OwnAddress { recorded_moves: moves.saturating_add(1), ..file.identity.address.clone() };
-        if let Err(error) = file.set_address(address) {
+        let overtaking = file.identity.address.overtaking(moves, &address);
+        if let Err(error) = file.set_address(overtaking) {
             tracing::warn!("failed to save this node's move count: {error:#}");
         }
     }

@@ -99,6 +99,7 @@ fn record_recovery(metadata: &mut ClusterMetadata, recovery: &PendingRecovery, s
     // A survivor may run on a directory that a move had left behind. Each node writes its count again.
     for record in metadata.nodes.values_mut() {
         record.moves = None;
+        record.move_id = None;
     }
     // The version floor is above every key version that the lost log entries may have assigned. The
     // recovery has advanced its groups to it, so that no version is used twice.

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use quorate_group::LogFloor;
 use quorate_node::catalog::store::metadata_in;
 use quorate_node::metadata::META_GROUP;
-use quorate_node::storage::identity::OwnAddress;
+use quorate_node::storage::OwnAddress;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_primitives::{GroupId, NodeId};

@@ -27,6 +27,7 @@ use quorate_runtime::clock::wall_ms;
 use quorate_runtime::random;
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{NamespaceEpochs, NamespaceTable, SlotSet, TtlPolicies};
+use quorate_transport::peer::{Move, MoveId};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
@@ -92,6 +93,9 @@ pub struct NodeRecord {
     /// The move count of its data directory, or `None` if the node has never moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<u64>,
+    /// The id of that move, if it has one. It is set only from cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_id: Option<MoveId>,
 }
 
 /// The cluster's nodes, groups, slot table, namespaces and admin operations.
@@ -188,7 +192,18 @@ impl NodeRecord {
     /// Returns the record of a node with these addresses and this data directory id.
     pub fn new(spec: NodeSpec, store: Option<String>) -> Self {
         let NodeSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
-        Self { http, peer, zone, resp, resp_cluster, store, moves: None }
+        Self { http, peer, zone, resp, resp_cluster, store, moves: None, move_id: None }
+    }
+
+    /// Returns the node's latest move that the cluster has accepted.
+    pub fn latest_move(&self) -> Move {
+        Move { count: self.moves.unwrap_or(0), id: self.move_id }
+    }
+
+    /// Replaces the node's latest move.
+    pub fn set_latest_move(&mut self, latest: Move) {
+        self.moves = Some(latest.count).filter(|&count| count > 0);
+        self.move_id = latest.id;
     }
 
     /// Returns the addresses and the zone of the node with this id.
@@ -434,10 +449,9 @@ impl ClusterMetadata {
     pub fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
-        let moves = self.nodes.get(&spec.id).and_then(|record| record.moves);
-        let old = self
-            .nodes
-            .insert(spec.id, NodeRecord { moves, ..NodeRecord::new(spec.clone(), store.or(known)) });
+        let mut record = NodeRecord::new(spec.clone(), store.or(known));
+        record.set_latest_move(self.nodes.get(&spec.id).map(NodeRecord::latest_move).unwrap_or_default());
+        let old = self.nodes.insert(spec.id, record);
         // A node that was marked as replaced has returned with its data, so it has only moved. Another node
         // took its old address before it could report the new one.
         if old.is_some_and(|old| old.peer != spec.peer) && self.replaced.remove(&spec.id) {

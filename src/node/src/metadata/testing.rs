@@ -9,6 +9,7 @@ pub fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         let address = format!("127.0.0.1:{}", 7000 + id);
         NodeRecord {
             moves: None,
+            move_id: None,
             http: address.clone(),
             peer: address,
             zone: String::new(),

@@ -17,11 +17,12 @@ use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
 use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
-use quorate_transport::peer::DuplicatedNodes;
+use quorate_transport::peer::{DuplicatedNodes, Move, MoveId};
 use quorate_wal::SharedLog;
 use serde::{Deserialize, Serialize};
 
 use super::file_modes::{DIRECTORY_MODE, FILE_MODE};
+use super::own_address::OwnAddress;
 use crate::metadata::{BootstrapPlan, random_id};
 
 const FILE: &str = "node.json";
@@ -50,7 +51,10 @@ pub struct NodeIdentity {
     pub address: OwnAddress,
     /// The move count of each peer that has moved. This node refuses processes that have a lower one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub peer_moves: BTreeMap<NodeId, u64>,
+    pub(crate) peer_moves: BTreeMap<NodeId, u64>,
+    /// The ids of those moves, as far as they are known. A process with the same count must have the same id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) peer_move_ids: BTreeMap<NodeId, MoveId>,
     /// If the data directory is a copy, a description of where its original was found running. The node does
     /// not start while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -110,6 +114,12 @@ impl NodeIdentity {
         Ok(())
     }
 
+    /// Returns the latest known move of each peer that has moved.
+    pub fn peer_moves(&self) -> BTreeMap<NodeId, Move> {
+        let with_id = |(&node, &count)| (node, Move { count, id: self.peer_move_ids.get(&node).copied() });
+        self.peer_moves.iter().map(with_id).collect()
+    }
+
     fn at_least(self, version: ClusterVersion) -> Self {
         Self {
             format_version: self.format_version.max(version),
@@ -128,33 +138,6 @@ pub struct BootstrapCoordinator {
     pub store: String,
     /// Its advertised peer address.
     pub peer: String,
-}
-
-/// The peer addresses that a node has advertised. A node that starts from a copy of the data directory uses
-/// them to check whether the original is still running.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnAddress {
-    /// The last address of this data directory that the cluster has accepted. It is `None` if the node has
-    /// never listened for peers.
-    pub recorded: Option<String>,
-    /// The address of a later start, which the cluster has not accepted yet.
-    pub pending: Option<String>,
-    /// How often `recorded` has been replaced with a pending address.
-    #[serde(default)]
-    pub recorded_moves: u64,
-}
-
-impl OwnAddress {
-    /// Returns the state after the cluster has accepted `address`.
-    pub fn accepted(&self, address: &str) -> Self {
-        Self { recorded: Some(address.to_owned()), pending: None, recorded_moves: self.moves() }
-    }
-
-    /// Returns the directory's move count. It includes a pending move, because the cluster may have accepted
-    /// that just before this node crashed.
-    pub fn moves(&self) -> u64 {
-        self.recorded_moves + u64::from(self.pending.is_some())
-    }
 }
 
 /// The values of a node's configuration that the cluster stores too, so that the next start can tell which
@@ -280,6 +263,7 @@ impl IdentityFile {
             cluster: None,
             address: OwnAddress::default(),
             peer_moves: BTreeMap::new(),
+            peer_move_ids: BTreeMap::new(),
             original: None,
             duplicated: DuplicatedNodes::new(),
             promised_to: None,
@@ -383,12 +367,14 @@ impl IdentityFile {
         self.set(NodeIdentity { address, ..self.identity.clone() })
     }
 
-    /// Durably replaces [`NodeIdentity::peer_moves`].
+    /// Durably replaces [`NodeIdentity::peer_moves()`].
     ///
     /// # Errors
     /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
-    pub fn set_peer_moves(&mut self, peer_moves: BTreeMap<NodeId, u64>) -> anyhow::Result<()> {
-        self.set(NodeIdentity { peer_moves, ..self.identity.clone() })
+    pub fn set_peer_moves(&mut self, moves: &BTreeMap<NodeId, Move>) -> anyhow::Result<()> {
+        let peer_moves = moves.iter().map(|(&node, latest)| (node, latest.count)).collect();
+        let peer_move_ids = moves.iter().filter_map(|(&node, latest)| Some((node, latest.id?))).collect();
+        self.set(NodeIdentity { peer_moves, peer_move_ids, ..self.identity.clone() })
     }
 
     /// Durably marks the data directory as a copy or, with `None`, removes the mark.
@@ -415,6 +401,7 @@ impl IdentityFile {
             duplicated: DuplicatedNodes::new(),
             original: None,
             peer_moves: BTreeMap::new(),
+            peer_move_ids: BTreeMap::new(),
             ..self.identity.clone()
         })
     }

@@ -145,6 +145,10 @@ impl Node {
         self.log()
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        self.child.lock().unwrap().try_wait().unwrap().is_none()
+    }
+
     /// Stops the node gracefully, and waits until its process has ended.
     pub(crate) async fn stop(&self) {
         self.signal(Signal::TERM);

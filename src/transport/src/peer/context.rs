@@ -21,8 +21,8 @@ use super::absence::Absences;
 use super::handshake::{HandshakeError, check_version};
 use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
+use super::moves::KnownMoves;
 use super::network_backend::Net;
-use super::newcomer::MoveCounts;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
 use super::quarantine::Quarantine;
 use super::renewal::Renewals;
@@ -49,7 +49,7 @@ pub(super) struct TransportContext {
     pub(super) incompatible_peers: IncompatiblePeers,
     /// The oldest protocol version with which this node communicates.
     pub(super) oldest_version: AtomicU16,
-    pub(super) moves: MoveCounts,
+    pub(super) moves: KnownMoves,
     /// Coordinates the replacement of connections after a change of certificates.
     pub(super) renewals: Renewals,
     /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
@@ -79,7 +79,7 @@ impl TransportContext {
             quarantine: Quarantine::default(),
             incompatible_peers: IncompatiblePeers::default(),
             oldest_version: AtomicU16::new(ClusterVersion::PREVIOUS.0),
-            moves: MoveCounts::default(),
+            moves: KnownMoves::default(),
             renewals: Renewals::default(),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),

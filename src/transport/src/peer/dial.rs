@@ -16,6 +16,7 @@ use super::fragment::Reassembly;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, version_in_refusal};
 use super::incompatibility::Incompatibility;
+use super::moves::DirectoryMoves;
 use super::network_backend::PeerStream;
 use super::newcomer::NewcomerRefusal;
 use super::options::HELLO_BYTES_MAX;
@@ -34,6 +35,7 @@ pub(super) struct Dialled {
     pub(super) peer_cluster: u128,
     /// The number of the peer's process.
     pub(super) peer_process: u64,
+    pub(super) peer_moves: DirectoryMoves,
 }
 
 impl fmt::Debug for Dialled {
@@ -154,6 +156,7 @@ async fn introduce(
         announced: hello.cluster,
         peer_cluster: welcome.cluster,
         peer_process: welcome.process,
+        peer_moves: welcome.moves,
     })
 }
 
@@ -216,8 +219,7 @@ async fn greet(
             return Err(refused(NewcomerRefusal::Incumbent { member, address }, reason));
         }
         FrameKind::Outdated => {
-            let reason =
-                HandshakeError::Outdated { node: hello.node, claimed: hello.moves, known: response.call };
+            let reason = HandshakeError::Outdated { node: hello.node, count: response.call };
             return Err(refused(NewcomerRefusal::Outdated { member, moves: response.call }, reason));
         }
         FrameKind::DuplicatedNodes => {

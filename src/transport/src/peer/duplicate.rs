@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! query     a hello
-//! identity  node u64 | cluster u128 | process u64 | moves u64 | serving u8
+//! identity  node u64 | cluster u128 | process u64 | move count u64 | serving u8 | move ids
 //! ```
 //! A query replaces the handshake, and the connection ends with its response. So a node can respond while
 //! it is starting, and no failure detector mistakes the sender for the node whose id it has.
@@ -21,6 +21,7 @@ use super::context::TransportContext;
 use super::dial::{DialError, FirstHop, connect};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello};
+use super::moves::DirectoryMoves;
 use super::network_backend::PeerStream;
 use super::options::HELLO_BYTES_MAX;
 use super::{Lane, TransportShared};
@@ -52,8 +53,7 @@ pub(super) struct ProcessIdentity {
     pub(super) cluster: u128,
     /// A random number that distinguishes processes with the same node id.
     pub(super) process: u64,
-    /// The [move count](super::newcomer::MoveCounts) of its data directory.
-    pub(super) moves: u64,
+    pub(super) moves: DirectoryMoves,
     /// Whether the node has finished starting, and therefore relays connections.
     pub(super) is_serving: bool,
 }
@@ -64,19 +64,19 @@ impl ProcessIdentity {
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
-        out.put_u64_le(self.moves);
+        out.put_u64_le(self.moves.latest.count);
         out.put_u8(self.is_serving.into());
+        self.moves.put_ids(&mut out);
         out.freeze()
     }
 
     pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
-        Ok(Self {
-            node: body.try_get_u64_le()?,
-            cluster: body.try_get_u128_le()?,
-            process: body.try_get_u64_le()?,
-            moves: body.try_get_u64_le()?,
-            is_serving: body.try_get_u8()? != 0,
-        })
+        let node = body.try_get_u64_le()?;
+        let cluster = body.try_get_u128_le()?;
+        let process = body.try_get_u64_le()?;
+        let move_count = body.try_get_u64_le()?;
+        let is_serving = body.try_get_u8()? != 0;
+        Ok(Self { node, cluster, process, moves: DirectoryMoves::read_ids(move_count, body)?, is_serving })
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn respond(
         node: shared.context.node,
         cluster: shared.context.cluster(),
         process: shared.context.status.process,
-        moves: shared.context.moves.of(shared.context.node),
+        moves: shared.context.moves.own(),
         is_serving: *shared.is_serving.borrow(),
     };
     stream.write_all(&PeerFrame::control(FrameKind::Identity, identity.to_bytes()).to_bytes()).await?;
@@ -100,16 +100,12 @@ pub(super) async fn respond(
 
 /// Queries all addresses of all names concurrently, and returns the first duplicate. The caller limits the
 /// time.
-pub(super) async fn find(
-    shared: &TransportShared,
-    names: &BTreeSet<String>,
-    moves: u64,
-) -> Option<Duplicate> {
+pub(super) async fn find(shared: &TransportShared, names: &BTreeSet<String>) -> Option<Duplicate> {
     let mut searches = FuturesUnordered::new();
     for name in names {
         searches.push(async {
             let addrs = shared.context.net.resolve(name, shared.local_addr).await.ok()?;
-            find_at(&shared.context, &addrs, moves).await
+            find_at(&shared.context, &addrs).await
         });
     }
 
@@ -121,7 +117,8 @@ pub(super) async fn find(
     None
 }
 
-async fn find_at(context: &TransportContext, addrs: &[String], moves: u64) -> Option<Duplicate> {
+async fn find_at(context: &TransportContext, addrs: &[String]) -> Option<Duplicate> {
+    let accepted = context.moves.own().accepted.unwrap_or_default();
     let query_over = |hop: FirstHop| async move { (query(context, &hop).await, hop) };
     let mut queries = FuturesUnordered::new();
     for addr in addrs {
@@ -135,7 +132,7 @@ async fn find_at(context: &TransportContext, addrs: &[String], moves: u64) -> Op
             Ok(other)
                 if !context.is_same_cluster(other.cluster) || other.process == context.status.process => {}
             // No duplicate either: an earlier move of this node has left that directory behind.
-            Ok(other) if other.node == context.node && other.moves < moves => {}
+            Ok(other) if other.node == context.node && other.moves.is_outdated_by(accepted) => {}
             Ok(other) if other.node == context.node => return Some(Duplicate { addr, relay }),
             // Repeat the query with this peer as a relay to this node's id. The peer may know a newer
             // address for that id, or have a link that this node lacks.

@@ -4,13 +4,13 @@
 //!
 //! ```text
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64 | process u64
-//!          | moves u64
-//! welcome  node u64 | cluster u128 | process u64 | moves u64 | version u16
+//!          | move count u64 | move ids
+//! welcome  node u64 | cluster u128 | process u64 | move count u64 | version u16 | move ids
 //! ```
 //! Cluster 0 means "not in a cluster yet". `expected` is the node that the dialling end wants to reach, and
 //! 0 means "any node at this address". `process` is the sender's process number. Magic and version come first
-//! and are checked first, so that later versions may change the rest. Version 3 sends no version in its
-//! welcome, and ignores that of others.
+//! and are checked first, so that later versions may change the rest. Version 3 sends no
+//! [move ids](super::moves), nor a version in its welcome, and ignores those of others.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
@@ -18,6 +18,7 @@ use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
 use super::context::TransportContext;
+use super::moves::DirectoryMoves;
 
 /// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
 const MAGIC: [u8; 8] = *b"QRPEER\r\n";
@@ -44,9 +45,9 @@ pub(super) enum HandshakeError {
     #[error("another process is already connected as this node, at {0}")]
     Incumbent(String),
     #[error(
-        "node {node} has moved {known} times, but the data directory of this process knows only of {claimed}"
+        "node {node} has made its move number {count} with another data directory than that of this process"
     )]
-    Outdated { node: NodeId, claimed: u64, known: u64 },
+    Outdated { node: NodeId, count: u64 },
     #[error("malformed handshake message")]
     Malformed,
 }
@@ -94,23 +95,14 @@ pub(super) struct Hello {
     pub(super) version: u16,
     /// A random number that distinguishes processes with the same node id.
     pub(super) process: u64,
-    /// The sender's [move count](super::newcomer::MoveCounts).
-    pub(super) moves: u64,
+    pub(super) moves: DirectoryMoves,
 }
 
 impl Hello {
     /// Returns this node's hello to `expected`.
     pub(super) fn new(context: &TransportContext, lane: Lane, expected: NodeId) -> Self {
         let (node, cluster, process) = (context.node, context.cluster(), context.status.process);
-        Self {
-            lane,
-            node,
-            cluster,
-            expected,
-            version: PROTOCOL_VERSION,
-            process,
-            moves: context.moves.of(node),
-        }
+        Self { lane, node, cluster, expected, version: PROTOCOL_VERSION, process, moves: context.moves.own() }
     }
 
     pub(super) fn to_bytes(self) -> Bytes {
@@ -122,7 +114,8 @@ impl Hello {
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.expected);
         out.put_u64_le(self.process);
-        out.put_u64_le(self.moves);
+        out.put_u64_le(self.moves.latest.count);
+        self.moves.put_ids(&mut out);
         out.freeze()
     }
 
@@ -144,15 +137,9 @@ impl Hello {
         let node = body.try_get_u64_le()?;
         let cluster = body.try_get_u128_le()?;
         let expected = body.try_get_u64_le()?;
-        Ok(Self {
-            lane,
-            node,
-            cluster,
-            expected,
-            version,
-            process: body.try_get_u64_le()?,
-            moves: body.try_get_u64_le()?,
-        })
+        let process = body.try_get_u64_le()?;
+        let moves = DirectoryMoves::read_ids(body.try_get_u64_le()?, body)?;
+        Ok(Self { lane, node, cluster, expected, version, process, moves })
     }
 
     /// Checks on the accepting node whether it may communicate with the sender of this hello.
@@ -170,8 +157,7 @@ pub(super) struct Welcome {
     pub(super) node: NodeId,
     pub(super) cluster: u128,
     pub(super) process: u64,
-    /// The sender's [move count](super::newcomer::MoveCounts).
-    pub(super) moves: u64,
+    pub(super) moves: DirectoryMoves,
     /// The sender's protocol version.
     pub(super) version: u16,
 }
@@ -182,21 +168,21 @@ impl Welcome {
         out.put_u64_le(self.node);
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
-        out.put_u64_le(self.moves);
+        out.put_u64_le(self.moves.latest.count);
         if self.version > ClusterVersion::V3.0 {
             out.put_u16_le(self.version);
+            self.moves.put_ids(&mut out);
         }
         out.freeze()
     }
 
     pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
-        Ok(Self {
-            node: body.try_get_u64_le()?,
-            cluster: body.try_get_u128_le()?,
-            process: body.try_get_u64_le()?,
-            moves: body.try_get_u64_le()?,
-            version: if body.is_empty() { ClusterVersion::V3.0 } else { body.try_get_u16_le()? },
-        })
+        let node = body.try_get_u64_le()?;
+        let cluster = body.try_get_u128_le()?;
+        let process = body.try_get_u64_le()?;
+        let move_count = body.try_get_u64_le()?;
+        let version = if body.is_empty() { ClusterVersion::V3.0 } else { body.try_get_u16_le()? };
+        Ok(Self { node, cluster, process, moves: DirectoryMoves::read_ids(move_count, body)?, version })
     }
 
     /// Checks on the dialling node whether it reached the node it expected.
@@ -210,6 +196,7 @@ impl Welcome {
 
 #[cfg(test)]
 mod tests {
+    use super::super::moves::tests::{moved, pending};
     use super::*;
 
     const HELLO: Hello = Hello {
@@ -219,17 +206,36 @@ mod tests {
         expected: 1,
         version: PROTOCOL_VERSION,
         process: 5,
-        moves: 4,
+        moves: DirectoryMoves::without_ids(4),
     };
+    const WELCOME: Welcome =
+        Welcome { node: 1, cluster: 77, process: 6, moves: DirectoryMoves::without_ids(2), version: 3 };
 
     #[test]
     fn hello_and_welcome_round_trip_and_reject_truncation() {
         assert_eq!(Hello::from_bytes(HELLO.to_bytes()), Ok(HELLO));
-        let welcome =
-            Welcome { node: 1, cluster: u128::MAX, process: 6, moves: 2, version: PROTOCOL_VERSION };
+        let welcome = Welcome { cluster: u128::MAX, version: PROTOCOL_VERSION, ..WELCOME };
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
         for cut in 0..HELLO.to_bytes().len() {
             assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
+        }
+    }
+
+    /// An older build reads only the beginning, so that must be the message that it would send itself.
+    #[test]
+    fn move_ids_follow_the_messages_of_older_builds() {
+        let moves = pending(moved(3, 30), 40);
+        let hello = Hello { moves, ..HELLO };
+        assert!(hello.to_bytes().starts_with(&HELLO.to_bytes()));
+        assert_eq!(Hello::from_bytes(hello.to_bytes()), Ok(hello));
+
+        let older = Welcome { moves: HELLO.moves, version: PROTOCOL_VERSION, ..WELCOME };
+        let welcome = Welcome { moves, ..older };
+        assert!(welcome.to_bytes().starts_with(&older.to_bytes()));
+        assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
+
+        for cut in HELLO.to_bytes().len() + 1..hello.to_bytes().len() {
+            assert_eq!(Hello::from_bytes(hello.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
         }
     }
 
@@ -270,12 +276,11 @@ mod tests {
         assert_eq!(hello.to_bytes(), wire);
         assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
 
-        let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2, version: 3 };
         let wire =
             [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes(), &2_u64.to_le_bytes()]
                 .concat();
-        assert_eq!(welcome.to_bytes(), wire);
-        assert_eq!(Welcome::from_bytes(wire.into()), Ok(welcome));
+        assert_eq!(WELCOME.to_bytes(), wire);
+        assert_eq!(Welcome::from_bytes(wire.into()), Ok(WELCOME));
     }
 
     #[test]
@@ -321,17 +326,13 @@ mod tests {
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
         assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());
-        assert!(
-            Welcome { node: 1, cluster: 78, process: 6, moves: 2, version: 3 }.accept(&HELLO, 77).is_err()
-        );
+        assert!(Welcome { cluster: 78, ..WELCOME }.accept(&HELLO, 77).is_err());
     }
 
     #[test]
     fn the_node_must_be_the_one_expected_if_any() {
         assert_eq!(HELLO.accept(2, 77), Err(HandshakeError::Node { is: 2, expected: 1 }));
         assert!(Hello { expected: 0, ..HELLO }.accept(2, 77).is_ok());
-        assert!(
-            Welcome { node: 2, cluster: 77, process: 6, moves: 2, version: 3 }.accept(&HELLO, 77).is_err()
-        );
+        assert!(Welcome { node: 2, ..WELCOME }.accept(&HELLO, 77).is_err());
     }
 }

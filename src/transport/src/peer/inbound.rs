@@ -95,8 +95,11 @@ async fn serve_over(shared: &Arc<TransportShared>, handler: &Arc<dyn Handler>, h
     let mut newest = None;
     loop {
         if let Ok(dialled) = dial(&shared.context, hop, FrameKind::ReverseHello, hello).await {
-            let (cluster, process) = (dialled.peer_cluster, dialled.peer_process);
-            let caller = Hello { node: hello.expected, expected: hello.node, cluster, process, ..hello };
+            let Dialled { peer_cluster: cluster, peer_process: process, peer_moves: moves, .. } = dialled;
+            let caller =
+                Hello { node: hello.expected, expected: hello.node, cluster, process, moves, ..hello };
+            newcomer::drop_outdated_incumbents(shared, &caller);
+
             let mut inbound = InboundConnection::new(Arc::clone(shared), caller, Arc::clone(handler));
             inbound.reversed = Some(Reversed { relay: hop.relay, reopen: Arc::clone(&reopen) });
             newest = Some(connections.spawn(run(dialled.stream, dialled.reader, inbound)).id());
@@ -189,8 +192,8 @@ async fn serve(
         ConnectionPurpose::Calls => {}
         ConnectionPurpose::Reverse { announced } => {
             if let Ok(link) = shared.peers.link(hello.node, hello.lane) {
-                let (peer_cluster, peer_process) = (hello.cluster, hello.process);
-                link.offer(Dialled { stream, reader, announced, peer_cluster, peer_process });
+                let Hello { cluster: peer_cluster, process: peer_process, moves: peer_moves, .. } = hello;
+                link.offer(Dialled { stream, reader, announced, peer_cluster, peer_process, peer_moves });
             }
             return;
         }
@@ -305,7 +308,7 @@ async fn respond_to_hello(
         node: context.node,
         cluster: context.cluster(),
         process: context.status.process,
-        moves: context.moves.of(context.node),
+        moves: context.moves.own(),
         version: PROTOCOL_VERSION,
     };
     let checked = check_hello(shared, frame, welcome).await;
@@ -320,8 +323,8 @@ async fn respond_to_hello(
         Err(HandshakeError::Incumbent(address)) => {
             PeerFrame::control(FrameKind::Incumbent, address.clone().into())
         }
-        Err(HandshakeError::Outdated { known, .. }) => {
-            PeerFrame { call: *known, ..PeerFrame::control(FrameKind::Outdated, Bytes::new()) }
+        Err(HandshakeError::Outdated { count, .. }) => {
+            PeerFrame { call: *count, ..PeerFrame::control(FrameKind::Outdated, Bytes::new()) }
         }
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
@@ -401,10 +404,16 @@ impl InboundConnection {
         let outbox = Arc::new(Outbox::new());
         shared.newcomers.record_admission(&hello);
 
-        let Hello { node, lane, cluster, process, .. } = hello;
+        let Hello { node, lane, cluster, process, moves, .. } = hello;
         let accepted =
-            AcceptedPeer { node, process, lane, outbox: Arc::clone(&outbox), cluster, response: None };
-        shared.inbound.lock().insert(connection, accepted);
+            AcceptedPeer { node, process, moves, lane, outbox: Arc::clone(&outbox), cluster, response: None };
+        let mut inbound = shared.inbound.lock();
+        if shared.newcomers.is_revoked(process) {
+            outbox.close();
+        } else {
+            inbound.insert(connection, accepted);
+        }
+        drop(inbound);
         quarantine::check_new_connection(&shared, node);
 
         Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(cluster), reversed: None }

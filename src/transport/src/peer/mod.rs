@@ -22,8 +22,8 @@
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
-//! - A second process of a node is refused while the first responds. If both have been admitted, the node is
-//!   refused permanently.
+//! - A second process of a node is refused while the first responds, unless its accepted move has left the
+//!   first behind. If both have been admitted, the node is refused permanently.
 //! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
 //!   that use the old one, without losing or reordering a call.
 
@@ -45,6 +45,7 @@ mod link;
 mod liveness;
 #[cfg(feature = "simulation")]
 pub mod memory_net;
+mod moves;
 mod network_backend;
 mod newcomer;
 mod options;
@@ -85,6 +86,7 @@ use self::frame::HEADER_BYTES;
 use self::handshake::Hello;
 pub use self::incompatibility::Incompatibility;
 use self::link::CallOrder;
+pub use self::moves::{DirectoryMoves, Move, MoveId};
 pub use self::network_backend::Net;
 pub use self::newcomer::NewcomerRefusal;
 use self::options::Tuning;
@@ -197,14 +199,10 @@ impl Transport {
 
     /// Searches for another process with this node's id and cluster id: at `addrs`, and through each peer
     /// that responds at one of them. Returns `None` as soon as all queries have ended without finding one,
-    /// or after `timeout`. It ignores processes whose [move count](Self::raise_move_count) is below `moves`.
-    pub async fn find_duplicate(
-        &self,
-        addrs: &BTreeSet<String>,
-        moves: u64,
-        timeout: Duration,
-    ) -> Option<Duplicate> {
-        tokio::time::timeout(timeout, duplicate::find(&self.shared, addrs, moves)).await.ok()?
+    /// or after `timeout`. It ignores processes that [this node's](Self::set_own_moves) accepted move has
+    /// left behind.
+    pub async fn find_duplicate(&self, addrs: &BTreeSet<String>, timeout: Duration) -> Option<Duplicate> {
+        tokio::time::timeout(timeout, duplicate::find(&self.shared, addrs)).await.ok()?
     }
 
     /// Returns an address for each node that the seed `name` stands for: all addresses of that name in one
@@ -230,10 +228,16 @@ impl Transport {
         self.shared.context.quarantine.own_address.get_or_init(|| address);
     }
 
-    /// Records how often the data directory of a node, which may be this one, has changed its peer address.
-    /// Processes of that node with a lower count are refused from now on, unless they were admitted before.
-    pub fn raise_move_count(&self, node: NodeId, moves: u64) {
-        self.shared.context.moves.raise(node, moves);
+    /// Sets the moves of this node's data directory, which its handshakes state from now on.
+    pub fn set_own_moves(&self, moves: DirectoryMoves) {
+        self.shared.context.moves.set_own(moves);
+        self.learn_move(self.shared.context.node, moves.latest);
+    }
+
+    /// Records a move of a node. The processes that it has left behind are refused from now on, unless they
+    /// were admitted before.
+    pub fn learn_move(&self, node: NodeId, learned: Move) {
+        self.shared.context.moves.learn(node, learned);
     }
 
     /// Refuses new connections with the builds before `version`, in both directions.

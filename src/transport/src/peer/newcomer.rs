@@ -6,10 +6,10 @@
 //! nothing, so the newcomer is then admitted, and the [quarantine](super::quarantine) excludes both if the
 //! incumbent turns out to be running after all.
 //!
-//! A newcomer whose data directory was left behind by a move is refused even without an incumbent. Its
-//! [move count](MoveCounts) shows that.
+//! A newcomer whose data directory was left behind by a [move](super::moves) is refused even without an
+//! incumbent. If the newcomer's accepted move has left the incumbent behind, the incumbent is refused instead.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
@@ -41,37 +41,20 @@ pub enum NewcomerRefusal {
     },
 }
 
-/// The highest known *move count* of each node, including this one: the number of times that its data
-/// directory has changed its peer address. If a directory is copied for a move, the one that stays behind
-/// keeps the lower count.
-#[derive(Debug, Default)]
-pub(super) struct MoveCounts(Mutex<BTreeMap<NodeId, u64>>);
-
-impl MoveCounts {
-    pub(super) fn of(&self, node: NodeId) -> u64 {
-        self.0.lock().get(&node).copied().unwrap_or(0)
-    }
-
-    pub(super) fn raise(&self, node: NodeId, moves: u64) {
-        let mut counts = self.0.lock();
-        let known = counts.entry(node).or_default();
-        *known = moves.max(*known);
-    }
-
-    /// Refuses a process of a member if its move count is lower than the known one.
-    pub(super) fn check(&self, node: NodeId, claimed: u64) -> Result<(), HandshakeError> {
-        let known = self.of(node);
-        if claimed < known { Err(HandshakeError::Outdated { node, claimed, known }) } else { Ok(()) }
-    }
-}
-
 /// What this node needs to decide on newcomers.
 #[derive(Debug, Default)]
 pub(super) struct Newcomers {
-    /// The numbers of the processes that this node has admitted, oldest first.
-    admitted: Mutex<VecDeque<u64>>,
+    /// The processes that this node has admitted, oldest first.
+    admitted: Mutex<VecDeque<Admission>>,
     /// Signalled when an accepted connection has responded to a challenge, or has ended.
     pub(super) connections_changed: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Admission {
+    process: u64,
+    /// Whether the process has since been dropped as an outdated incumbent.
+    is_revoked: bool,
 }
 
 impl Newcomers {
@@ -86,28 +69,73 @@ impl Newcomers {
         }
 
         let mut admitted = self.admitted.lock();
-        if !admitted.contains(&hello.process) {
+        if !admitted.iter().any(|admission| admission.process == hello.process) {
             if admitted.len() == ADMITTED_PROCESSES_MAX {
                 admitted.pop_front();
             }
-            admitted.push_back(hello.process);
+            admitted.push_back(Admission { process: hello.process, is_revoked: false });
         }
+    }
+
+    fn is_admitted(&self, process: u64) -> bool {
+        self.admitted.lock().iter().any(|admission| admission.process == process && !admission.is_revoked)
+    }
+
+    /// Returns whether a process has been dropped, which can happen in the middle of one of its handshakes.
+    pub(super) fn is_revoked(&self, process: u64) -> bool {
+        self.admitted.lock().iter().any(|admission| admission.process == process && admission.is_revoked)
+    }
+
+    fn revoke(&self, process: u64) {
+        if let Some(admission) = self.admitted.lock().iter_mut().find(|known| known.process == process) {
+            admission.is_revoked = true;
+        }
+    }
+}
+
+fn is_incumbent_for(shared: &TransportShared, hello: &Hello, peer: &AcceptedPeer) -> bool {
+    peer.node == hello.node && peer.process != hello.process && shared.context.is_same_cluster(peer.cluster)
+}
+
+/// Drops the incumbents that an accepted move of the newcomer has left behind. This node had missed that
+/// move, and refuses them as outdated from now on.
+pub(super) fn drop_outdated_incumbents(shared: &TransportShared, hello: &Hello) {
+    if shared.newcomers.is_admitted(hello.process) || !shared.context.is_same_cluster(hello.cluster) {
+        return;
+    }
+
+    // The connections leave the list at once, so that the quarantine never sees them beside the newcomer's.
+    let mut has_dropped = false;
+    shared.inbound.lock().retain(|_, peer| {
+        let missed = hello.moves.move_that_outdates(peer.moves);
+        let Some(missed) = missed.filter(|_| is_incumbent_for(shared, hello, peer)) else { return true };
+
+        shared.context.moves.learn(hello.node, missed);
+        shared.newcomers.revoke(peer.process);
+        peer.outbox.close();
+        has_dropped = true;
+        false
+    });
+
+    if has_dropped {
+        tracing::warn!(
+            node = hello.node,
+            "dropped a process whose node has moved with another data directory"
+        );
+        shared.peers.disconnect(|node| node == hello.node);
     }
 }
 
 /// Decides whether the member that has sent `hello` may connect. Waits only while an incumbent's connection
 /// is open and silent, and for at most [`CHALLENGE_TIMEOUT`].
 pub(super) async fn check(shared: &TransportShared, hello: &Hello) -> Result<(), HandshakeError> {
-    if shared.newcomers.admitted.lock().contains(&hello.process) {
+    if shared.newcomers.is_admitted(hello.process) {
         return Ok(());
     }
     shared.context.moves.check(hello.node, hello.moves)?;
+    drop_outdated_incumbents(shared, hello);
 
-    let is_incumbent = |peer: &&AcceptedPeer| {
-        peer.node == hello.node
-            && peer.process != hello.process
-            && shared.context.is_same_cluster(peer.cluster)
-    };
+    let is_incumbent = |peer: &&AcceptedPeer| is_incumbent_for(shared, hello, peer);
     if !shared.inbound.lock().values().any(|peer| is_incumbent(&peer)) {
         return Ok(());
     }

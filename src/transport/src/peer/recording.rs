@@ -7,6 +7,8 @@ use quorate_recording::{Recording, json, show};
 use super::duplicate::ProcessIdentity;
 use super::frame::{FrameKind, PeerFrame, Split, split};
 use super::handshake::{Hello, Welcome};
+use super::moves::DirectoryMoves;
+use super::moves::tests::{moved, pending};
 use super::options::FRAGMENT_BYTES;
 use super::quarantine::{self, ChallengeResponse, DuplicatedNodes};
 use super::routes::Route;
@@ -34,20 +36,34 @@ fn handshakes(recording: &mut Recording) {
             expected: 1,
             version: PROTOCOL_VERSION,
             process: 5,
-            moves: 4,
+            moves: DirectoryMoves::without_ids(4),
         };
         recording.case("Hello frame", name, show(&Hello { version: 3, ..hello }.to_bytes()));
         assert_eq!(Hello::from_bytes(hello.to_bytes()), Ok(hello));
     }
 
-    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves: 2, version: 3 };
+    let moves = DirectoryMoves::without_ids(2);
+    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves, version: 3 };
     for (name, welcome) in [("body", welcome), ("body with a version", Welcome { version: 4, ..welcome })] {
         recording.case("Welcome frame", name, show(&welcome.to_bytes()));
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
     }
 
-    let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, moves: 2, is_serving: true };
+    let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, moves, is_serving: true };
     recording.case("Identity frame", "body", show(&identity.to_bytes()));
+    assert_eq!(ProcessIdentity::from_bytes(identity.to_bytes()), Ok(identity));
+}
+
+fn move_ids(recording: &mut Recording) {
+    let moves = pending(moved(3, 8), 9);
+    let hello =
+        Hello { lane: Lane::Control, node: 2, cluster: 77, expected: 1, version: 4, process: 5, moves };
+    let welcome = Welcome { node: 1, cluster: 77, process: 6, moves, version: 4 };
+    let identity = ProcessIdentity { node: 1, cluster: 77, process: 6, moves, is_serving: true };
+
+    recording.case("Hello frame", "body with move ids", show(&hello.to_bytes()));
+    recording.case("Welcome frame", "body with move ids", show(&welcome.to_bytes()));
+    recording.case("Identity frame", "body with move ids", show(&identity.to_bytes()));
     assert_eq!(ProcessIdentity::from_bytes(identity.to_bytes()), Ok(identity));
 }
 
@@ -76,6 +92,7 @@ fn each_frame_matches_its_recording() {
     let mut recording = Recording::new(concat!(env!("CARGO_MANIFEST_DIR"), "/recordings/frames.txt"));
     kinds(&mut recording);
     handshakes(&mut recording);
+    move_ids(&mut recording);
     statuses(&mut recording);
 
     let response = json!({"challenge": 300, "process": 6, "address": "a:2"});

@@ -13,6 +13,7 @@ use quorate_primitives::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::context::TransportContext;
+use super::moves::DirectoryMoves;
 use super::network_backend::PeerListener;
 use super::newcomer::Newcomers;
 use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
@@ -45,6 +46,8 @@ pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
     /// The number of the peer's process.
     pub(super) process: u64,
+    /// The moves of the peer's data directory, as of the handshake.
+    pub(super) moves: DirectoryMoves,
     /// The class of traffic that the connection carries.
     pub(super) lane: Lane,
     /// The frames that wait to be written to the peer.

@@ -20,6 +20,7 @@ fn metadata() -> ClusterMetadata {
     let resp_cluster = None;
     let record = NodeRecord {
         moves: None,
+        move_id: None,
         http: "h".into(),
         peer: "p".into(),
         zone: String::new(),

@@ -8,7 +8,10 @@ use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::Hello;
-use super::super::{CallError, Duplicate, Lane, Net, NewcomerRefusal, Transport, TransportConfig};
+use super::super::moves::tests::{moved, pending, settled};
+use super::super::{
+    CallError, DirectoryMoves, Duplicate, Lane, Move, Net, NewcomerRefusal, Transport, TransportConfig,
+};
 use super::harness::*;
 
 const CLUSTER: u128 = HELLO.cluster;
@@ -30,7 +33,7 @@ async fn starting(node: u64, cluster: u128) -> Transport {
 /// Searches at the address of `other`. Fails if the search waits for its timeout.
 async fn find(from: &Transport, other: &Transport) -> Option<Duplicate> {
     let addrs = [other.local_addr().to_string()].into();
-    tokio::time::timeout(LONG, from.find_duplicate(&addrs, 0, 2 * LONG)).await.unwrap()
+    tokio::time::timeout(LONG, from.find_duplicate(&addrs, 2 * LONG)).await.unwrap()
 }
 
 #[tokio::test]
@@ -74,9 +77,9 @@ async fn silent_address_proves_nothing_and_hides_no_duplicate() {
     let silent = silent.local_addr().unwrap().to_string();
     let original = starting(1, CLUSTER).await;
     let copy = starting(1, CLUSTER).await;
-    assert_eq!(copy.find_duplicate(&[silent.clone()].into(), 0, Duration::from_millis(20)).await, None);
+    assert_eq!(copy.find_duplicate(&[silent.clone()].into(), Duration::from_millis(20)).await, None);
     let both = [silent, format!("localhost:{}", original.local_addr().port())].into();
-    assert!(copy.find_duplicate(&both, 0, LONG).await.is_some());
+    assert!(copy.find_duplicate(&both, LONG).await.is_some());
 }
 
 #[tokio::test]
@@ -125,25 +128,72 @@ async fn newcomer_is_refused_before_any_call_while_the_incumbent_responds() {
     assert!(calls.is_empty() && !is_duplicated(1, &witness));
 }
 
+const NEVER: Move = moved(0, 0);
+const FIRST: Move = moved(1, 10);
+/// An old directory at its recorded address, and at a new one.
+const STRAYS: [DirectoryMoves; 2] = [settled(NEVER), pending(NEVER, 11)];
+const OUTDATED: NewcomerRefusal = NewcomerRefusal::Outdated { member: 2, moves: 1 };
+
+/// Returns a process of node 1 that knows the address of `witness`, which is node 2.
+async fn process_with(moves: DirectoryMoves, witness: &Transport) -> Transport {
+    let process = member(1).await;
+    process.set_own_moves(moves);
+    introduce(&process, 2, witness);
+    process
+}
+
 #[tokio::test]
 async fn process_that_a_move_has_left_behind_is_refused_in_both_directions_without_an_incumbent() {
-    let [stray, moved, witness] = [member(1).await, member(1).await, member(2).await];
-    for knowing in [&moved, &witness] {
-        knowing.raise_move_count(1, 1);
+    for moves in STRAYS {
+        let witness = member(2).await;
+        witness.learn_move(1, FIRST);
+        let stray = process_with(moves, &witness).await;
+        let real = process_with(settled(FIRST), &witness).await;
+
+        let called = witness.call_addr(&stray.local_addr().to_string(), 0, "hello".into(), LONG).await;
+        assert!(matches!(called, Err(CallError::Refused(_))), "{called:?}");
+        assert_eq!(find(&real, &stray).await, None);
+
+        call(&stray, 2, "hello").await.unwrap_err();
+        assert_eq!(stray.refused_as_newcomer().now_or_never(), Some(OUTDATED));
+        call(&real, 2, "hello").await.unwrap();
     }
-    let address = stray.local_addr().to_string();
+}
 
-    let called = witness.call_addr(&address, 0, "hello".into(), LONG).await;
-    assert!(matches!(called, Err(CallError::Refused(_))), "{called:?}");
-    assert_eq!(moved.find_duplicate(&[address].into(), 1, LONG).await, None);
+#[tokio::test]
+async fn member_that_has_missed_a_move_drops_and_refuses_its_incumbent() {
+    for moves in STRAYS {
+        let witness = member(2).await;
+        let stray = process_with(moves, &witness).await;
+        introduce(&witness, 1, &stray);
+        call(&stray, 2, "hello").await.unwrap();
+        call(&witness, 1, "hello").await.unwrap();
 
-    introduce(&stray, 2, &witness);
-    call(&stray, 2, "hello").await.unwrap_err();
-    let expected = NewcomerRefusal::Outdated { member: 2, moves: 1 };
-    assert_eq!(stray.refused_as_newcomer().now_or_never(), Some(expected));
+        let real = process_with(settled(FIRST), &witness).await;
+        call(&real, 2, "hello").await.unwrap();
 
-    introduce(&moved, 2, &witness);
-    call(&moved, 2, "hello").await.unwrap();
+        assert_eq!(tokio::time::timeout(LONG, stray.refused_as_newcomer()).await, Ok(OUTDATED));
+        until(|| !witness.reaches(1)).await;
+        call(&real, 2, "hello").await.unwrap();
+        assert!(!is_duplicated(1, &witness));
+    }
+}
+
+#[tokio::test]
+async fn neither_a_pending_move_nor_a_clone_of_a_moved_directory_displaces_the_incumbent() {
+    // The second incumbent has connected before the cluster accepted its move.
+    for (first, second) in [(settled(NEVER), pending(NEVER, 10)), (pending(NEVER, 10), settled(FIRST))] {
+        let witness = member(2).await;
+        let incumbent = process_with(first, &witness).await;
+        call(&incumbent, 2, "hello").await.unwrap();
+
+        let newcomer = process_with(second, &witness).await;
+        call(&newcomer, 2, "hello").await.unwrap_err();
+
+        let refusal = newcomer.refused_as_newcomer().now_or_never();
+        assert!(matches!(refusal, Some(NewcomerRefusal::Incumbent { .. })), "{refusal:?}");
+        call(&incumbent, 2, "hello").await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::{Hello, Welcome};
 use super::super::options::Tuning;
 use super::super::{
-    CallError, CallOrigin, Handler, Lane, Net, Responder, Service, Transport, TransportConfig,
+    CallError, CallOrigin, DirectoryMoves, Handler, Lane, Net, Responder, Service, Transport, TransportConfig,
 };
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -29,7 +29,7 @@ pub(super) const HELLO: Hello = Hello {
     expected: 2,
     version: PROTOCOL_VERSION,
     process: 77,
-    moves: 0,
+    moves: DirectoryMoves::without_ids(0),
 };
 
 pub(super) fn any_port() -> SocketAddr {
@@ -149,7 +149,7 @@ impl Raw {
         assert_eq!(raw.read().await.unwrap().kind, FrameKind::Hello);
         raw.write(PeerFrame::control(
             FrameKind::Welcome,
-            Welcome { node, cluster, process: HELLO.process, moves: 0, version }.to_bytes(),
+            Welcome { node, cluster, process: HELLO.process, moves: HELLO.moves, version }.to_bytes(),
         ))
         .await;
         raw

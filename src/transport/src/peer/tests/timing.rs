@@ -51,8 +51,13 @@ impl Accepted {
         let mut this = Self { stream: listener.accept().await.unwrap(), reader: FrameReader::default() };
         this.read(FrameKind::Hello).await.unwrap();
 
-        let welcome =
-            Welcome { node: 2, cluster: 0, process: HELLO.process, moves: 0, version: HELLO.version };
+        let welcome = Welcome {
+            node: 2,
+            cluster: 0,
+            process: HELLO.process,
+            moves: HELLO.moves,
+            version: HELLO.version,
+        };
         this.write(PeerFrame::control(FrameKind::Welcome, welcome.to_bytes())).await;
         this
     }
