@@ -3,24 +3,17 @@
 #   podman compose -f deploy/compose.yml up -d --build      (or docker compose)
 #   quorate status                                          (node 1 is on 127.0.0.1:7070)
 #
-# Ports are published on loopback only, and traffic is unencrypted (QUORATE_ALLOW_INSECURE). To enable TLS, create
-# certificates (quorate tls init deploy/certs), mount deploy/certs at /certs in each node, and create a root token,
-# because a node that other machines can reach also requires authentication:
-#
-#   (umask 077; head -c 32 /dev/urandom | base64 > deploy/certs/root-token)
-#
-# Make user 65532 the owner of these files, and replace QUORATE_ALLOW_INSECURE as shown here for node 1 (the
-# certificates include the service names):
+# Ports are published on loopback only, and traffic is unencrypted (QUORATE_ALLOW_INSECURE). compose.auth.yml adds tokens, and TLS
+# between the nodes. To encrypt the clients' traffic too, use that file, and replace QUORATE_ALLOW_INSECURE as shown here for
+# node 1 (the certificates include the service names):
 #
 #   QUORATE_TLS_CERT: /certs/node-1.pem
 #   QUORATE_TLS_KEY: /certs/node-1.key
 #   QUORATE_TLS_CA: /certs/ca.pem
-#   QUORATE_AUTH: "yes"
-#   QUORATE_ROOT_TOKEN_FILE: /certs/root-token
 #
 # The health check cannot use TLS, so replace its test with:
 #
-#   [CMD, quorate, status, --endpoint, "https://localhost:7070", --ca-file, /certs/ca.pem, --token-file, /certs/root-token]
+#   [CMD, quorate, status, --endpoint, "https://localhost:7070", --ca-file, /certs/ca.pem, --token-file, /etc/quorate/root-token]
 x-node: &node
   image: ${QUORATE_IMAGE:-localhost/quorate}
   # Only node-1 builds the image, because three builds of one tag conflict.

@@ -124,9 +124,15 @@ def test_compose_requires_tokens_with_the_second_file(compose):
     file.write_text(token)
     # The nodes run as user 65532.
     docker("run", "--rm", "-v", f"{file}:/root-token", compose.image, "chown", 65532, "/root-token")
+    certs = compose.directory / "certs"
+    certs.mkdir(0o755)
+    issue = "quorate tls init /certs && chown 65532 /certs/*"
+    docker("run", "--rm", "-v", f"{certs}:/certs", compose.image, "sh", "-c", issue)
     compose.up("-f", compose.directory / "compose.auth.yml")
     assert "NOAUTH" in compose("exec", "node-1", "redis-cli", "-p", 7270, "get", "greeting")
     assert compose.greeting("-H", f"Authorization: Bearer {token}") == "hello"
+    nodes = json.loads(host.curl("-H", f"Authorization: Bearer {token}", "localhost:7070/v1/cluster/nodes"))["nodes"]
+    assert all(node["certificate_expires_ms"] for node in nodes)
 
 
 class Container:

@@ -509,6 +509,10 @@ pub struct NodeView {
     /// Why the node has refused changed TLS files, or why peers would refuse its certificate. For an
     /// unreachable node, why it and the responding node refuse each other's certificates.
     pub certificate_problems: Vec<String>,
+    /// Whether the node needs credentials, but has neither peer TLS nor `--allow-insecure`. It then admits no
+    /// new node. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_peer_tls: bool,
     /// If two processes have run as this node at once, their peer addresses. The cluster then refuses both,
     /// and the node must be replaced. Otherwise empty.
     pub duplicate_addresses: Vec<String>,

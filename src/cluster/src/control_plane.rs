@@ -32,6 +32,7 @@ use crate::limits::SLOW_LOG_SHARED_MAX;
 use crate::load_stats::GroupLoads;
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
+use crate::membership::peer_guard::PeerGuard;
 use crate::membership::replica_gc::ReplicaGc;
 use crate::membership::{Membership, change_error};
 use crate::migration::Migration;
@@ -55,6 +56,7 @@ pub(crate) struct ControlPlane {
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) admin: Arc<AdminClient>,
     pub(crate) operations: Arc<Operations>,
+    pub(crate) peer_guard: Arc<PeerGuard>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) addresses: Arc<AddressDiscovery>,
@@ -93,9 +95,16 @@ impl ControlPlane {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
-            let membership = Arc::new(Membership::new(&node, admin.clone(), operations.clone()));
-            let bootstrap =
-                Arc::new(Bootstrap::new(&node, me.clone(), reconcile_soon.clone(), tasks.clone()));
+            let peer_guard = Arc::new(PeerGuard::new(&node));
+            let membership =
+                Arc::new(Membership::new(&node, admin.clone(), operations.clone(), peer_guard.clone()));
+            let bootstrap = Arc::new(Bootstrap::new(
+                &node,
+                me.clone(),
+                peer_guard.clone(),
+                reconcile_soon.clone(),
+                tasks.clone(),
+            ));
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
             let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
@@ -157,6 +166,7 @@ impl ControlPlane {
                 admin: admin.clone(),
                 me: me.clone(),
                 security: node.security().clone(),
+                peer_guard: peer_guard.clone(),
                 has_served: AtomicBool::new(false),
                 is_new: AtomicBool::new(storage.cluster_id().is_none()),
             });
@@ -180,6 +190,7 @@ impl ControlPlane {
                 metadata,
                 admin,
                 operations,
+                peer_guard,
                 membership,
                 bootstrap,
                 addresses,

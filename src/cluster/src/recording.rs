@@ -170,7 +170,9 @@ fn responses_about_nodes(recording: &mut Recording) {
         "certificate_expires_ms": 18, "certificate_problems": ["what"], "duplicate_addresses": ["b:2"],
         "seen": {"state": "suspect", "reason": "why", "for_ms": 19}, "protocol_version": 20
     });
-    recording.json::<NodeView>("ADMIN response to Node", &and_at_version_4(view, "cluster_version_max"));
+    let mut views = and_at_version_4(view, "cluster_version_max");
+    views[1]["lacks_peer_tls"] = true.into();
+    recording.json::<NodeView>("ADMIN response to Node", &views);
 
     // Nodes also publish this report in the transport's statuses, in the binary encoding.
     let report = [json!({

@@ -36,7 +36,7 @@ use crate::cluster_version::VersionRise;
 use crate::control_plane::ControlPlane;
 use crate::limits::FAILED_START_CLOSE_TIMEOUT;
 use crate::membership::own_address::{announced, check_certificate, describe_process};
-use crate::membership::{copy_check, duplicated_nodes};
+use crate::membership::{copy_check, duplicated_nodes, peer_guard};
 use crate::peer_server::PeerHandler;
 use crate::recovery::finish::finish_recovery;
 use crate::recovery::lost_wal::{boot_id, open_log};
@@ -101,6 +101,7 @@ impl ClusterNode {
         if !config.accepts_peers {
             transport.refuse_peers();
         }
+        peer_guard::close_while_starting(&config, &identity.identity, &transport);
         copy_check::respond_to_copies(&identity.identity, &transport)?;
 
         let listening = transport.clone();
@@ -238,6 +239,7 @@ impl ControlPlane {
         if self.storage.own_config.accepts_peers {
             let transport = &self.storage.transport;
             transport.start_liveness().await.context("starting the liveness thread")?;
+            self.peer_guard.install();
             transport.serve(Arc::new(PeerHandler(Arc::downgrade(self))));
         }
         Ok(())
@@ -280,6 +282,7 @@ impl ControlPlane {
         let address = self.bootstrap.applicant().spec.peer;
         self.spawn("copy check", copy_check::stop_if_refused(storage.clone(), address));
         self.spawn("duplicated nodes", duplicated_nodes::record(storage.clone()));
+        self.spawn("peer guard", self.peer_guard.clone().close_on_new_password());
         self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());
 

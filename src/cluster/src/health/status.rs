@@ -38,6 +38,7 @@ use crate::cluster_version;
 use crate::health::availability::{Availability, BetterPeer};
 use crate::health::health_metrics;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
+use crate::membership::peer_guard::PeerGuard;
 use crate::membership::{change_error, unknown_node};
 use crate::service_level::Condition;
 
@@ -58,6 +59,7 @@ pub struct Status {
     /// This node's advertised addresses.
     pub(crate) me: NodeSpec,
     pub(crate) security: Security,
+    pub(crate) peer_guard: Arc<PeerGuard>,
     /// Whether this node started without data, and has not been ready since.
     pub(crate) is_new: AtomicBool,
     /// Whether this process has passed the checks of [`Self::serving`] once.
@@ -105,6 +107,7 @@ impl Status {
             clock_ms: Some(clock::wall_ms()),
             certificate_expires_ms: self.security.expires_ms(),
             certificate_problems: self.security.problems(),
+            lacks_peer_tls: self.peer_guard.is_active(),
             duplicate_addresses: Vec::new(),
             seen: None,
         }

@@ -42,6 +42,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use super::peer_guard::{PeerGuard, REMEDY};
 use super::seeds::{Applicant, ProbeResponse, SeedSurvey, name_mismatch};
 use crate::admin::json_response;
 use crate::admin_requests::JsonResponse;
@@ -56,6 +57,9 @@ pub struct Bootstrap {
     metadata: Arc<MetadataStore>,
     /// This node's advertised addresses.
     me: NodeSpec,
+    peer_guard: Arc<PeerGuard>,
+    /// The data directories of the empty nodes among the seeds, as of the last probes.
+    empty_seeds: Mutex<BTreeSet<String>>,
     /// A signal that starts the next iteration of reconciliation early.
     reconcile_soon: Arc<Notify>,
     /// The tasks that are aborted when the node stops.
@@ -70,6 +74,7 @@ impl Bootstrap {
     pub(crate) fn new(
         node: &Node,
         me: NodeSpec,
+        peer_guard: Arc<PeerGuard>,
         reconcile_soon: Arc<Notify>,
         tasks: Arc<Mutex<Vec<AbortHandle>>>,
     ) -> Self {
@@ -78,6 +83,8 @@ impl Bootstrap {
             storage: node.storage().clone(),
             metadata: node.metadata_store().clone(),
             me,
+            peer_guard,
+            empty_seeds: Mutex::default(),
             reconcile_soon,
             tasks,
             objection: Mutex::new(has_seeds.then(|| "it has not contacted its seeds yet".to_owned())),
@@ -102,6 +109,7 @@ impl Bootstrap {
         while self.storage.cluster_id().is_none() {
             let (survey, impostor) = join(self.probe_seeds(&mut seen), self.check_own_address()).await;
             let survey = survey?;
+            self.empty_seeds.lock().clone_from(survey.empty_seeds());
 
             let in_cluster =
                 seen.admitting.first().map(|seed| format!("its seed {seed} belongs to a cluster"));
@@ -270,6 +278,15 @@ impl Bootstrap {
         }
         if let Some(objection) = self.objection_to(&coordinator).await {
             return Some(objection);
+        }
+
+        // The coordinator chooses the initial nodes, so it must be a node that the operator has named.
+        if self.peer_guard.is_active() && !self.empty_seeds.lock().contains(&coordinator.store) {
+            return Some(format!(
+                "it needs credentials, and node {} is not among its --seeds, or has not responded there yet; list \
+                 that node, or {REMEDY}",
+                coordinator.spec.id
+            ));
         }
 
         let Applicant { spec, store, .. } = coordinator;
@@ -537,9 +554,16 @@ impl Bootstrap {
             return Err(conflict(name_mismatch(cluster_name, &applicant.cluster_name)));
         }
 
+        // An initial node that has missed the bootstrap plan joins too, but is not new.
+        let admission = self.peer_guard.check_admission().await;
         let metadata = self
             .metadata
             .update(|metadata| {
+                let record = metadata.nodes.get(&applicant.spec.id);
+                if record.is_none_or(|record| record.store.as_ref() != Some(&applicant.store)) {
+                    admission.clone()?;
+                }
+
                 metadata
                     .admit(&applicant.spec, Some(applicant.store.clone()))
                     .map_err(|refusal| conflict(refusal.to_string()))?;

@@ -10,6 +10,7 @@ pub(crate) mod copy_check;
 pub(crate) mod duplicated_nodes;
 mod manual_placement;
 pub(crate) mod own_address;
+pub(crate) mod peer_guard;
 pub(crate) mod replica_gc;
 pub(crate) mod seeds;
 
@@ -36,6 +37,7 @@ use quorate_state::command::Condition;
 use tokio::time::{Instant, timeout};
 
 use self::manual_placement::ManualChange;
+use self::peer_guard::PeerGuard;
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange};
 use crate::limits::{
@@ -99,17 +101,24 @@ pub struct Membership {
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
+    peer_guard: Arc<PeerGuard>,
     /// The groups in which this node, as their leader, is changing the membership.
     changing: GroupLocks,
 }
 
 impl Membership {
-    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, operations: Arc<Operations>) -> Self {
+    pub(crate) fn new(
+        node: &Node,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+        peer_guard: Arc<PeerGuard>,
+    ) -> Self {
         Self {
             storage: node.storage().clone(),
             metadata: node.metadata_store().clone(),
             admin,
             operations,
+            peer_guard,
             changing: GroupLocks::default(),
         }
     }
@@ -550,7 +559,7 @@ impl Membership {
     ///
     /// # Errors
     /// `invalid-value` for the id 0 or invalid addresses. `conflict` if the id or an address is in use, the
-    /// id was removed, or the cluster is full. Neither is applied. Otherwise as for
+    /// id was removed, or the cluster is full or admits no new node. Neither is applied. Otherwise as for
     /// [`MetadataStore::update`].
     pub async fn add_node(&self, spec: NodeSpec) -> Result<NodeView> {
         let spec_ok =
@@ -559,6 +568,8 @@ impl Membership {
             let detail = "a node needs an id of at least 1 and two different host:port addresses";
             return Err(invalid_value(detail));
         }
+        self.peer_guard.check_admission().await?;
+
         self.metadata
             .update(|metadata| {
                 let taken = metadata.nodes.iter().find(|(id, record)| {

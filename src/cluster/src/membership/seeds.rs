@@ -119,6 +119,11 @@ impl SeedSurvey {
         Ok(())
     }
 
+    /// Returns the data directories of the seeds that have responded as empty nodes.
+    pub(crate) fn empty_seeds(&self) -> &BTreeSet<String> {
+        &self.empty_seeds
+    }
+
     /// Returns the initial nodes in the order of their ids, if this node is to bootstrap a cluster now.
     pub(crate) fn initial_nodes(&self) -> Option<Vec<Applicant>> {
         if self.coordinator() != self.me.spec.id || self.obstacle().is_some() {

@@ -84,7 +84,7 @@ pub(super) const ALLOW_INSECURE: Setting = Setting {
     value: "yes|no",
     default: Some("no"),
     help: "Allow other machines to reach this node without encryption or authentication; otherwise the node \
-         refuses to start",
+         refuses to start. Also lets a cluster that needs credentials admit nodes without peer TLS",
     apply: |s, t| assign(&mut s.node.allow_insecure, yes_no(t)),
 };
 pub(super) const AUTH: Setting = Setting {

@@ -1,5 +1,6 @@
 //! The keys of the meta group: the cluster metadata, namespaces, users, scripts and function libraries.
 
+pub mod anonymous_access;
 pub mod cluster_clock;
 pub mod functions;
 mod lost_credentials;

@@ -40,7 +40,7 @@ use crate::limits::{
 /// An empty file in the data directory, which says that the user `default` has been changed. After a
 /// restart the local replica may show an older registry. Without this file, the node would then conclude
 /// that `default` needs no password.
-const CHANGED_DEFAULT_FILE: &str = "default-user-changed";
+pub(super) const CHANGED_DEFAULT_FILE: &str = "default-user-changed";
 
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,6 +12,7 @@ mod isolation;
 mod lifecycle;
 mod log_redaction;
 mod lost_credentials;
+mod peer_port;
 mod redis;
 
 use std::io::Write;

@@ -140,6 +140,11 @@ pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerL
         };
         backoff = BACKOFF_MIN;
 
+        let is_open = Arc::clone(&shared.accept_condition.lock());
+        if !is_open() {
+            continue;
+        }
+
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             tracing::warn!(max = shared.context.tuning.inbound_max, "too many peer connections, one refused");
             continue;

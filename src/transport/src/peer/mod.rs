@@ -197,6 +197,19 @@ impl Transport {
         shared.context.spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener));
     }
 
+    /// Closes each new connection unread unless `condition` holds at that moment. This replaces an earlier
+    /// condition.
+    pub fn accept_only_if(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        *self.shared.accept_condition.lock() = Arc::new(condition);
+    }
+
+    /// Closes the connections on which this node serves calls.
+    pub fn close_accepted(&self) {
+        for peer in self.shared.inbound.lock().values() {
+            peer.outbox.close();
+        }
+    }
+
     /// Searches for another process with this node's id and cluster id: at `addrs`, and through each peer
     /// that responds at one of them. Returns `None` as soon as all queries have ended without finding one,
     /// or after `timeout`. It ignores processes that [this node's](Self::set_own_moves) accepted move has

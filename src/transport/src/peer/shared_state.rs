@@ -22,6 +22,9 @@ use super::quarantine::ChallengeResponse;
 use super::responder::{Outbox, Responder};
 use super::{CallError, CallOrigin, Handler, Lane, Service, TransportConfig};
 
+/// Returns whether a new connection is served. Otherwise it is closed unread.
+pub(super) type AcceptCondition = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// The complete state of one transport.
 pub(super) struct TransportShared {
     pub(super) context: Arc<TransportContext>,
@@ -36,6 +39,7 @@ pub(super) struct TransportShared {
     pub(super) relay_permits: Arc<Semaphore>,
     /// The listener, until the accept loop takes it or it is closed.
     pub(super) listener: Mutex<Option<PeerListener>>,
+    pub(super) accept_condition: Mutex<AcceptCondition>,
     pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
     /// Whether the handler has been set.
     pub(super) is_serving: watch::Sender<bool>,
@@ -75,6 +79,7 @@ impl TransportShared {
             newcomers: Newcomers::default(),
             relay_permits: Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX)),
             listener: Mutex::new(Some(listener)),
+            accept_condition: Mutex::new(Arc::new(|| true)),
             handler: Mutex::new(None),
             is_serving: watch::Sender::new(false),
         })

@@ -57,6 +57,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         versions(cluster),
         clocks(nodes),
         certificates(nodes),
+        peer_ports(nodes),
         vec![backups(cluster)],
     ];
     checks.into_iter().flatten().collect()
@@ -605,6 +606,28 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
         Some(days) => format!("no certificate expires within {days} days"),
         None => "TLS is not enabled".to_owned(),
     })
+}
+
+/// Reports the peer ports that offer a way around the cluster's credentials. A single node closes its port.
+fn peer_ports(nodes: &[NodeView]) -> Vec<Finding> {
+    let lacking: Vec<NodeId> = nodes.iter().filter(|node| node.lacks_peer_tls).map(|node| node.id).collect();
+    if lacking.is_empty() {
+        return Vec::new();
+    }
+    if nodes.len() == 1 {
+        let detail =
+            "the peer port is closed, because clients need credentials; a second node needs peer TLS";
+        return vec![Finding::passed("peers", detail)];
+    }
+
+    let detail = format!(
+        "clients need credentials, but the peer port has no TLS on {}; the cluster admits no new node, but a \
+         local process that poses as a member has access to every key",
+        named("node", &lacking)
+    );
+    let hint = "create certificates with `quorate tls init`, and restart all nodes at the same time with \
+        --peer-tls-cert, --peer-tls-key and --peer-tls-ca; if you trust every user of the machine, set --allow-insecure";
+    vec![Finding::problem("peers", detail, hint)]
 }
 
 fn backups(cluster: &ClusterView) -> Finding {
