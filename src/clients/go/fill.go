@@ -51,7 +51,7 @@ func (l *loading) load(ctx context.Context, found lookup) (Value, error) {
 	// A 412 means that another attempt has stored the value, or that the key was invalidated meanwhile.
 	switch {
 	case isLeaseGone(fillErr):
-	case errors.Is(fillErr, ErrUnavailable) || ctx.Err() != nil:
+	case errors.Is(fillErr, ErrUnavailable) || isFull(fillErr) || ctx.Err() != nil:
 		go l.release(l.client.lifetime, found.token)
 	default:
 		l.release(ctx, found.token)
@@ -148,4 +148,10 @@ func (l *loading) writeWithToken(ctx context.Context, method string, token uint6
 func isLeaseGone(err error) bool {
 	var refusal *Error
 	return errors.As(err, &refusal) && refusal.Status == http.StatusPreconditionFailed
+}
+
+// isFull reports whether the cluster lacks the memory or the disk space for a lease or a fill.
+func isFull(err error) bool {
+	var refusal *Error
+	return errors.As(err, &refusal) && refusal.Status == http.StatusInsufficientStorage
 }

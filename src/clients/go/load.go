@@ -46,7 +46,8 @@ type LoadOptions struct {
 //
 // If the loader fails, its error is returned unchanged to the callers that have waited for it in this client, and a
 // caller in another process loads next. If the key or one of its tags is invalidated during the load, or the cluster
-// is unavailable afterwards, only the caller that has loaded the value gets it.
+// is unavailable afterwards, only the caller that has loaded the value gets it. If the cache is full, each caller runs
+// its loader, and nothing is stored.
 func GetOrLoad[T any](
 	ctx context.Context, client *Client, key string, options LoadOptions, loader func(context.Context) (T, error),
 ) (T, error) {
@@ -150,7 +151,7 @@ func (l *loading) run(ctx context.Context) (Value, error) {
 	}
 
 	switch {
-	case l.options.FailOpen && errors.Is(err, ErrUnavailable) && ctx.Err() == nil:
+	case isFull(err), l.options.FailOpen && errors.Is(err, ErrUnavailable) && ctx.Err() == nil:
 		return l.loader(ctx)
 	case err != nil:
 		return Value{}, err

@@ -31,6 +31,18 @@ func TestBrokenFillReadStartsAgainWithAPlainRead(t *testing.T) {
 	equal(t, "the requests with ?fill=", hasFill, []bool{false, true, false, true, false})
 }
 
+func TestFullCacheReturnsTheLoadedValueUnstored(t *testing.T) {
+	full := refuse(507, ErrQuotaExceeded, ErrNotApplied)
+	for name, script := range map[string][]http.HandlerFunc{
+		"the lease is refused": {miss, full},
+		"the fill is refused":  {miss, missAndLease, full, respond(204, "")},
+	} {
+		value, err := GetOrLoad(background, newClient(t, Options{}, newNode(t, script...)), "k", LoadOptions{}, loadAnn)
+		succeeds(t, err)
+		equal(t, "the value if "+name, value, "Ann")
+	}
+}
+
 func TestCachedValueOfAnotherTypeIsNotReplaced(t *testing.T) {
 	node := newNode(t, respond(200, counterResponse))
 	_, err := GetOrLoad(background, newClient(t, Options{}, node), "k", LoadOptions{}, loadAnn)

@@ -1,4 +1,4 @@
-import { AbortError, CacheUnavailable, ignore } from "./errors.js";
+import { AbortError, CacheFull, CacheUnavailable, ignore } from "./errors.js";
 
 /** The circuit breaker opens after this many failures in a row. */
 const FAILURES_MAX = 3;
@@ -18,13 +18,13 @@ export class Breaker {
 
   /**
    * Counts the request as a failure if the cache was unavailable. An abort shows nothing about the cache, so it is
-   * ignored. Any other result closes the breaker.
+   * ignored. Any other result closes the breaker, also the refusal of a full cache, whose hits must still be read.
    */
   observe<T>(request: Promise<T>): Promise<T> {
     request.then(
       () => (this.#failures = 0),
       (error) => {
-        if (error instanceof CacheUnavailable) this.#failures++;
+        if (error instanceof CacheUnavailable && !(error instanceof CacheFull)) this.#failures++;
         else if (!(error instanceof AbortError)) this.#failures = 0;
       },
     );

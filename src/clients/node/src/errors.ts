@@ -77,6 +77,9 @@ export class CacheUnavailable extends QuorateError {
   }
 }
 
+/** The cache lacks the memory or the disk space for a request of a load or a lock. It still serves reads. */
+export class CacheFull extends CacheUnavailable {}
+
 /** No endpoint could be reached, or every certificate was rejected. `cause` is the latest error of the network. */
 export class ConnectionError extends CacheUnavailable {
   override name = "ConnectionError";
@@ -124,4 +127,9 @@ export function ignoreUnavailable(error: unknown): undefined {
 export function unavailable(cause: Error): CacheUnavailable {
   const outcome = cause instanceof QuorateError ? cause.outcome : undefined;
   return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause, outcome });
+}
+
+export function full(cause: Error): CacheFull {
+  const outcome = cause instanceof QuorateError ? cause.outcome : undefined;
+  return new CacheFull(`the cache is full: ${cause.message}`, { cause, outcome });
 }

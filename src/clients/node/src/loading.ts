@@ -1,10 +1,11 @@
 // Read-through loading. A read that misses gets the key's fill lease, which is the exclusive right to load the key,
 // unless another caller has it. The lease's owner runs its loader and stores the value. The other callers in this
 // process wait in the key's `Flight`, so that at most one of them waits at the server. To fail open means to run the
-// loader without storing its result, because the cache is unavailable.
+// loader without storing its result, because the cache is unavailable. A full cache grants no lease, so a miss there
+// always fails open.
 
 import type { Backend, Lookup, Reader } from "./backend.js";
-import { ignoreUnavailable, WaitTimeout } from "./errors.js";
+import { CacheFull, CacheUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
 import { callable, integer, invalid, list, settings, text } from "./options.js";
 import type { Awaitable, LoadCallOptions, LoaderOptions, LoadOptions, Settings, Tags } from "./options.js";
@@ -18,7 +19,7 @@ const BATCH_KEYS_MAX = 500;
 type Mapping<T> = ReadonlyMap<string, T> | Readonly<Record<string, T>>;
 type Loader = (keys: string[]) => Awaitable<Mapping<unknown>>;
 
-/** A key to load. It has no lease if the cache is unavailable, and is `cached` if it is being refreshed. */
+/** A key to load. It has no lease if the cache is full or unavailable, and is `cached` if it is being refreshed. */
 type Miss = { key: string; tags: string[]; lease?: Lease; cached?: Lookup["found"] };
 
 const hasLease = ({ token }: Lookup) => token !== undefined;
@@ -46,7 +47,7 @@ export abstract class LoadingCache {
   /**
    * Returns the cached value, or null if the loader returned null or undefined. On a miss, one caller among all
    * processes runs its loader, and the others wait. The value has always been serialized and parsed again, so a
-   * miss and a hit return equal values.
+   * miss and a hit return equal values. If the cache is full, each caller runs its loader, and nothing is stored.
    *
    * @throws `WaitTimeout`, `CacheUnavailable` unless `failOpen` is set, or the error of the loader.
    */
@@ -163,7 +164,10 @@ export abstract class LoadingCache {
     if (call.failOpen && this.#backend.hasOutage()) return undefined;
 
     const lookup = reader ? reader(key) : this.#backend.read(key, this.#leaseMs, call, wait);
-    return call.failOpen ? lookup.catch(ignoreUnavailable) : lookup;
+    return lookup.catch((error: unknown) => {
+      if (error instanceof (call.failOpen ? CacheUnavailable : CacheFull)) return undefined;
+      throw error;
+    });
   }
 
   /** Waits for another process's load on behalf of all callers in this process. Returns undefined to fail open. */

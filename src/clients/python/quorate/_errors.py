@@ -23,6 +23,10 @@ class CacheUnavailable(Error):
     """
 
 
+class CacheFull(CacheUnavailable):
+    """The cache lacks the memory or the disk space for a request of a load or a lock. It still serves reads."""
+
+
 class Unreachable(CacheUnavailable):
     """No request of the call was sent, because no endpoint could be reached."""
 
@@ -107,3 +111,8 @@ class LockTimeout(Error):
 
 class LockLost(Error):
     """The lock has expired or has a new owner."""
+
+
+def is_outage(reply: object) -> bool:
+    """Returns whether a reply is an error which shows that the cache does not even serve reads."""
+    return isinstance(reply, CacheUnavailable) and not isinstance(reply, CacheFull)

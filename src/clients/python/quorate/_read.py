@@ -2,7 +2,8 @@
 
 A read that misses gets the key's fill lease, which is the exclusive right to load the key, unless another caller has
 it. The lease's owner runs its loader, and stores the value with the lease's token (the fill). The other callers in this
-process wait in the key's `Flight`, so that at most one of them waits at the server.
+process wait in the key's `Flight`, so that at most one of them waits at the server. A full cache grants no lease,
+so each caller then runs its loader, and stores nothing.
 """
 
 import logging
@@ -15,7 +16,7 @@ from time import monotonic
 from typing import Any
 
 from ._backend import Backend, Fill
-from ._errors import CacheUnavailable, DecodeError, WaitTimeout
+from ._errors import CacheFull, CacheUnavailable, DecodeError, WaitTimeout
 from ._options import Key, Settings, Tags, distinct_tags
 
 _log = logging.getLogger("quorate")
@@ -93,7 +94,9 @@ class Read:
                 if self.leases:
                     await self._load_and_fill()
                 # A loader or a signal handler that reads the key of the call around it would wait for itself.
-                await self._load_uncached([k for k in keys if k not in self.values and (self.backend.scope, k) in own])
+                nested = {key for key in keys if (self.backend.scope, key) in own}
+                uncached = nested | {key for key, reply in replies.items() if isinstance(reply, CacheFull)}
+                await self._load_uncached([key for key in keys if key in uncached and key not in self.values])
                 if not (pending := [key for key in keys if key not in self.values]):
                     return self.values
                 deadline = deadline or monotonic() + self.settings.wait_ms / 1000
@@ -115,7 +118,8 @@ class Read:
     def _record(self, replies: dict[Key, Any]) -> Exception | None:
         """Records the leases and values in the replies to reads, and returns the most serious error among them.
 
-        A value that the serializer refuses raises DecodeError, because a load might replace another program's data.
+        A full cache is no error. A value that the serializer refuses raises DecodeError, because a load might replace
+        another program's data.
         """
         results = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
         self.leases |= {key: token for key, (_, token) in results.items() if token}
@@ -129,6 +133,7 @@ class Read:
                     message = f"the value of {key!r} cannot be deserialized: delete it, or use another serializer"
                     raise DecodeError(message) from error
         errors = [reply for reply in replies.values() if isinstance(reply, Exception)]
+        errors = [error for error in errors if not isinstance(error, CacheFull)]
         return min(errors, key=lambda error: isinstance(error, CacheUnavailable), default=None)
 
     async def _wait_for(self, key: Key, deadline: float) -> dict[Key, Any]:

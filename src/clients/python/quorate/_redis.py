@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 from redis import exceptions
 
 from ._backend import Backend, Fill, Lookup
-from ._errors import CacheUnavailable
+from ._errors import CacheFull, CacheUnavailable, is_outage
 from ._options import Key, Settings
 from ._runtime import Runtime, ThreadRuntime
 
@@ -33,12 +33,16 @@ return redis.call('SET', KEYS[2], unpack(ARGV, 2))"""
 # has no class is matched by the code at the start of its message.
 _DENIED = {"AuthenticationError", "AuthorizationError", "ExternalAuthProviderError"}
 _TRANSIENT = {"ConnectionError", "OSError", "TimeoutError", "ClusterError", "SlotNotCoveredError", "TryAgainError"}
-_TRANSIENT_CODES = {"LOADING", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "UNKNOWN", "BUSY", "THROTTLED", "OOM"}
+_TRANSIENT_CODES = {"LOADING", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "UNKNOWN", "BUSY", "THROTTLED"}
 _NO_NODES = re.compile("cannot be connected|slots are not covered")
 
 
 class RedisUnavailable(CacheUnavailable, exceptions.ConnectionError):
     """An application that already handles the connection errors of redis-py handles this one too."""
+
+
+class RedisFull(RedisUnavailable, CacheFull):
+    """The reply `OOM`."""
 
 
 class RedisBackend(Backend):
@@ -107,7 +111,7 @@ class RedisBackend(Backend):
             reply = await self._call(lambda: self._client.execute_command(*command, **_raw(command)), wait_seconds)
         except Exception as error:
             reply = _classify(error)
-        self.breaker.record(not isinstance(reply, CacheUnavailable))
+        self.breaker.record(not is_outage(reply))
         return reply
 
     async def _batch(self, commands: Sequence[Command]) -> list[Any]:
@@ -125,7 +129,7 @@ class RedisBackend(Backend):
         except Exception as error:
             replies = [error] * len(commands)
         results = [_classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
-        self.breaker.record(not all(isinstance(result, CacheUnavailable) for result in results))
+        self.breaker.record(not all(map(is_outage, results)))
         return results
 
     async def _call(self, start: Callable[[], Any], wait_seconds: float = 0) -> Any:
@@ -165,7 +169,7 @@ def _as_flag(reply: object) -> bool | Exception:
 
 def _is_unavailable(error: BaseException) -> bool:
     classes = {base.__name__ for base in type(error).__mro__}
-    if classes & _TRANSIENT or "OutOfMemoryError" in classes:
+    if classes & _TRANSIENT:
         return not classes & _DENIED  # redis-py derives its authentication errors from ConnectionError.
     if isinstance(error, exceptions.RedisClusterException):
         # A cluster client reports usage errors and a failed discovery of the nodes with the same class.
@@ -173,11 +177,20 @@ def _is_unavailable(error: BaseException) -> bool:
     return isinstance(error, exceptions.ResponseError) and str(error).partition(" ")[0] in _TRANSIENT_CODES
 
 
+def _is_full(error: Exception) -> bool:
+    has_code = isinstance(error, exceptions.ResponseError) and str(error).startswith("OOM ")
+    return has_code or type(error).__name__ == "OutOfMemoryError"
+
+
 def _classify(error: Exception) -> Exception:
     """Wraps a client's error in CacheUnavailable if it is transient, and otherwise returns it unchanged."""
-    if not _is_unavailable(error):
+    unavailable: RedisUnavailable
+    if _is_full(error):
+        unavailable = RedisFull(f"the cache is full: {error}")
+    elif _is_unavailable(error):
+        unavailable = RedisUnavailable(f"the cache is unavailable: {str(error) or type(error).__name__}")
+    else:
         return error
-    unavailable = RedisUnavailable(f"the cache is unavailable: {str(error) or type(error).__name__}")
     unavailable.__cause__ = error
     return unavailable
 

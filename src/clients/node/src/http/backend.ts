@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Backend, Claim, Fill, Lookup, Reader } from "../backend.js";
 import { Breaker } from "../breaker.js";
-import { CacheUnavailable, ProblemError, unavailable } from "../errors.js";
+import { CacheUnavailable, full, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
 import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
@@ -178,13 +178,11 @@ export class HttpBackend implements Backend {
     if (!isSuccess(response)) throw problemError(response, undefined);
   }
 
-  /**
-   * Reports the result of a load's request to the breaker. A full cache counts as unavailable, so that the load can
-   * fail open, that is, call its loader without caching the result.
-   */
+  /** Converts the error of a load's request to the one that it gets over Redis, and reports it to the breaker. */
   #loading<T>(request: Promise<T>): Promise<T> {
     const reported = request.catch((error) => {
-      throw error instanceof CacheUnavailable || error.status === INSUFFICIENT_STORAGE ? unavailable(error) : error;
+      if (error.status === INSUFFICIENT_STORAGE) throw full(error);
+      throw error instanceof CacheUnavailable ? unavailable(error) : error;
     });
     return this.#breaker.observe(reported);
   }

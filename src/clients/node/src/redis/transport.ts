@@ -1,10 +1,10 @@
 import { Breaker } from "../breaker.js";
-import { ignore, unavailable } from "../errors.js";
+import { full, ignore, unavailable } from "../errors.js";
 import { abortable, backoff, TIMER_MAX_MS, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import type { Adapter } from "./clients.js";
 
 /** The codes of the error replies that mean that the cache is unavailable for now. */
-const UNAVAILABLE = /^(LOADING|CLUSTERDOWN|TRYAGAIN|MASTERDOWN|UNKNOWN|BUSY|THROTTLED|OOM)\b/;
+const UNAVAILABLE = /^(LOADING|CLUSTERDOWN|TRYAGAIN|MASTERDOWN|UNKNOWN|BUSY|THROTTLED)\b/;
 /** An error reply starts with its code. The clients' own errors, which are about connections, do not. */
 const ERROR_REPLY = /^[A-Z]{3,}( |$)/;
 /**
@@ -64,7 +64,7 @@ export class Transport {
         deliver = onLate;
         reject(unavailable(new Error(`no reply within ${this.timeoutMs} ms (timeoutMs)`)));
       }, Math.min(this.timeoutMs + waitMs, TIMER_MAX_MS));
-      const onError = (error: Error) => reject(isPermanent(error) ? error : unavailable(error));
+      const onError = (error: Error) => reject(classified(error));
       pending.then((reply) => deliver?.(reply), onError).then(() => clearTimeout(timer));
     });
   }
@@ -104,6 +104,10 @@ export class Transport {
   }
 }
 
-function isPermanent(error: Error): boolean {
-  return error instanceof TypeError || (ERROR_REPLY.test(error.message) && !UNAVAILABLE.test(error.message));
+/** Wraps a client's error in `CacheUnavailable`, unless it is permanent. */
+function classified(error: Error): Error {
+  if (/^OOM\b/.test(error.message)) return full(error);
+
+  const isRefusal = ERROR_REPLY.test(error.message) && !UNAVAILABLE.test(error.message);
+  return error instanceof TypeError || isRefusal ? error : unavailable(error);
 }

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from .._backend import Backend, Fill, Lookup
-from .._errors import CacheUnavailable, Refused
+from .._errors import CacheFull, Refused, is_outage
 from .._options import CacheOptions, Duration, Key, LoadOptions, Settings, milliseconds
 from .._runtime import Runtime
 from . import api, leases, many
@@ -124,7 +124,7 @@ class HttpBackend(Backend):
             reply = await self._execute(work)
         except Exception as error:
             reply = error
-        self._record(not isinstance(reply, CacheUnavailable))
+        self._record(not is_outage(reply))
         return reply
 
     async def _call_each(
@@ -140,7 +140,7 @@ class HttpBackend(Backend):
             )
         except Exception as error:
             replies = [error] * len(items)
-        self._record(not all(isinstance(reply, CacheUnavailable) for reply in replies))
+        self._record(not all(map(is_outage, replies)))
         return replies
 
 
@@ -160,7 +160,7 @@ async def _for_each(driver: Driver, items: Sequence[Item], work: Callable[[Item]
     """Runs the requests of a load concurrently, and returns their results and errors in order."""
     replies: dict[int, T | Exception] = {}
     pending = enumerate(items)
-    outage: CacheUnavailable | None = None
+    outage: Exception | None = None
 
     async def run_pending() -> None:
         nonlocal outage
@@ -170,7 +170,7 @@ async def _for_each(driver: Driver, items: Sequence[Item], work: Callable[[Item]
                 replies[index] = outage or await work(item)
             except Exception as error:
                 replies[index] = failure = _for_load(error)
-                if isinstance(failure, CacheUnavailable):
+                if is_outage(failure):
                     outage = failure
 
     if len(items) == 1:
@@ -181,9 +181,9 @@ async def _for_each(driver: Driver, items: Sequence[Item], work: Callable[[Item]
 
 
 def _for_load(error: Exception) -> Exception:
-    """A load treats a full cache as an unavailable one, as it does over Redis, so that it can fail open."""
+    """Converts the refusal of a full cache to the error that a load gets over Redis too."""
     if not isinstance(error, Refused) or error.status != 507:
         return error
-    unavailable = CacheUnavailable(f"the cache is full: {error}")
-    unavailable.__cause__ = error
-    return unavailable
+    full = CacheFull(f"the cache is full: {error}")
+    full.__cause__ = error
+    return full
