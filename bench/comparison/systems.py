@@ -165,8 +165,8 @@ class Quorate(System):
         self.cli("namespace", "set", "default", "--default-ttl", f"{ttl_ms}ms")
 
     def limit_memory(self, limit_bytes):
-        """Sets the limit of every node. The default policy evicts keys that have a TTL."""
-        self.query(0, "CONFIG", "SET", "maxmemory", limit_bytes)
+        """Sets the limit of every node. The default policy evicts nothing."""
+        self.query(0, "CONFIG", "SET", "maxmemory", limit_bytes, "maxmemory-policy", "volatile-s3-fifo")
 
         # Just after heavy writes, a node can be above a lower limit without any key to evict, and refuses writes.
         def is_within_limit():

@@ -210,6 +210,7 @@ def test_counts_are_exact_and_resources_level_off(testbed, options):
     run(ROOT / "cluster-tests/python/compat/packages/install", testbed.directory, "python")
     certificates = Certificates(testbed.directory / "certificates")
     flags = ["--threads", 4] + ([] if options.memory_max == "default" else ["--memory-max", options.memory_max])
+    flags += ["--maxmemory-policy", "volatile-s3-fifo"]
     # Three nodes have one group by default.
     cluster = secure_cluster(testbed, certificates, flags=flags, groups=1, rebalance=True).start()
     survivor, *victims = cluster.nodes

@@ -198,6 +198,3 @@ class Cluster:
         node = self.add()
         node.restart()
         return node
-
-    def disable_eviction(self):
-        self.node(1).await_success("PUT", "/v1/namespaces/default", {"eviction": "none"})

@@ -475,7 +475,7 @@ pub struct NodeView {
     pub memory_bytes: Option<u64>,
     /// The node's memory limit, in bytes.
     pub memory_max_bytes: Option<u64>,
-    /// Whether keys of the default namespace are evicted near the memory limit.
+    /// Whether eviction keeps the node within its memory limit.
     pub evicts: bool,
     /// The full quotas of which less than a tenth can be evicted, in the groups that the node leads.
     pub full_quotas: Vec<FullQuotaView>,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use quorate_api::error::Result;
 use quorate_config::Config;
 use quorate_config::load::Origin;
+use quorate_config::namespace::EvictionPolicy;
 use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_config::settings::Setting;
 use quorate_node::Node;
@@ -52,6 +53,9 @@ async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configu
     // Without a record from an earlier start, no setting counts as changed, so the values are only
     // recorded.
     let Some(previous) = previous.map(|previous| &previous.settings) else {
+        // The cluster may be older than this build's default policy. If that default were recorded,
+        // configuring it later would not count as a change.
+        settings.remove(EVICTION_POLICY);
         settings.extend(given_values(config));
         return Ok(Configured { settings, users });
     };
@@ -87,7 +91,7 @@ fn inherited_values(config: &Config) -> Texts {
 }
 
 /// Returns the normal form of each setting that the configuration gives and that can also be changed online.
-/// A default is left out: a missing variable must not turn eviction on.
+/// A default is left out: a missing variable must not change the cluster's eviction policy.
 fn given_values(config: &Config) -> Texts {
     let inherited = inherited_values(config);
     let mut given = Texts::new();
@@ -97,6 +101,17 @@ fn given_values(config: &Config) -> Texts {
             .extend(inherited.get(raw.name).cloned().or_else(online).map(|text| (raw.name.to_owned(), text)));
     }
     given
+}
+
+/// Returns whether the cluster's `current` value is the one that this node was configured with before. A node
+/// without an eviction policy was configured with the default of whichever release created the cluster.
+fn was_configured(previous: &Texts, name: &str, current: &str) -> bool {
+    const DEFAULT_POLICIES: [EvictionPolicy; 2] = [EvictionPolicy::INITIAL, EvictionPolicy::VolatileS3Fifo];
+
+    match previous.get(name) {
+        Some(text) => text == current,
+        None => name == EVICTION_POLICY && DEFAULT_POLICIES.iter().any(|policy| policy.name() == current),
+    }
 }
 
 /// Applies the `changed` settings to the cluster metadata. Returns the names of the settings for which the
@@ -110,7 +125,7 @@ fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previ
             _ => metadata.config.get(name).cloned(),
         };
         let Some(current) = current.filter(|current| current != text) else { continue };
-        if metadata.nodes.len() > 1 && previous.get(name) != Some(&current) {
+        if metadata.nodes.len() > 1 && !was_configured(previous, name, &current) {
             kept.push(name.clone());
             continue;
         }
@@ -124,4 +139,30 @@ fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previ
         }
     }
     kept
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_node::metadata::testing::bootstrap;
+
+    use super::*;
+
+    #[test]
+    fn first_configured_policy_replaces_the_default_of_any_release_but_no_chosen_policy() {
+        use EvictionPolicy::{Lfu, Lru, VolatileS3Fifo};
+
+        for (current, configured, expected) in [
+            (VolatileS3Fifo, EvictionPolicy::None, EvictionPolicy::None),
+            (EvictionPolicy::None, Lru, Lru),
+            (Lfu, Lru, Lfu),
+        ] {
+            let mut metadata = bootstrap(3, 1).initial_metadata();
+            metadata.settings.entry(DEFAULT_NAMESPACE).or_default().eviction = Some(current);
+            let config = Config { maxmemory_policy: configured, ..Config::default() };
+            let changed = Texts::from([(EVICTION_POLICY.to_owned(), configured.name().to_owned())]);
+
+            apply(&mut metadata, &config, &changed, &Texts::new());
+            assert_eq!(metadata.eviction_of(DEFAULT_NAMESPACE), expected, "{current} to {configured}");
+        }
+    }
 }

@@ -49,8 +49,8 @@ pub const EVICTION_LOST_AFTER: u64 =
 /// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
 pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
 /// In a full namespace, fill leases and mirror stamps (which order the changes from another cluster) may
-/// still grow to its quota divided by this number, so that reads through the cache and mirrored deletions
-/// keep working.
+/// still grow to its quota divided by this number, so that mirrored deletions and the refreshes of
+/// existing keys keep working.
 pub const COMPANION_RESERVE_DIVISOR: u64 = 8;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
 /// one step.

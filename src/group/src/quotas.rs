@@ -161,6 +161,11 @@ impl ReplicaQuotas {
         has_grown
     }
 
+    /// Returns the size of the keys that their namespaces' policies may evict, in bytes.
+    pub fn evictable_bytes(&self) -> u64 {
+        self.leadership.applied.evictor.evictable_bytes(&self.leadership.map.read())
+    }
+
     /// Returns the quotas that are full, and of which little can be evicted.
     pub fn full_quotas(&self) -> Vec<FullQuota> {
         self.leadership.applied.evictor.full_quotas(&self.leadership.map.read())

@@ -12,7 +12,7 @@ use quorate_client::{
     RemovalCause, WatchOptions,
 };
 
-use crate::support::{Cluster, default_request_timeout, eventually};
+use crate::support::{Cluster, Redis, default_request_timeout, eventually};
 
 fn client(cluster: &Cluster) -> Client {
     Client::connect([cluster.servers[0].http.to_string()]).unwrap()
@@ -70,6 +70,28 @@ async fn cache_loads_a_missing_key_once() {
     let found =
         cache.get_or_load_many(["user:42", "user:44", "user:45", "user:42"], load_many).await.unwrap();
     assert_eq!(found.into_values().collect::<Vec<u32>>(), [4, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_cache_serves_its_hits_and_returns_loaded_values_unstored() {
+    let cluster = Cluster::single_with(|config| config.groups = 1).await;
+    let client = client(&cluster);
+    client.put("hit", Put::json(&1).unwrap()).await.unwrap();
+    cluster.client(0).patch("/v1/namespaces/default", r#"{"keys_max":1}"#).await.json(200);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let load = async || Ok::<_, String>(Some(2));
+
+    // The namespace is full in the first round, and the node in the second.
+    for fill in ["PING", "CONFIG SET maxmemory 1"] {
+        assert!(redis.call(fill).await.starts_with('+'));
+        for cache in [Cache::new(client.clone()), Cache::new(client.clone()).fail_open(true)] {
+            for _ in 0..5 {
+                assert_eq!(cache.get_or_load("miss", load).await.unwrap(), Some(2));
+            }
+            assert_eq!(cache.get_or_load("hit", load).await.unwrap(), Some(1));
+            assert!(client.get("miss").await.unwrap().is_none());
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,14 @@ struct Cache {
 }
 
 impl Cache {
+    /// Starts a cluster that evicts the keys with a TTL.
     async fn start(nodes: u64, groups: u32, memory_max: u64) -> Self {
+        let cache = Self::with_default_policy(nodes, groups, memory_max).await;
+        cache.configure("default", json!({"eviction": "volatile-s3-fifo"})).await;
+        cache
+    }
+
+    async fn with_default_policy(nodes: u64, groups: u32, memory_max: u64) -> Self {
         let cluster =
             Cluster::of_with(nodes, |config| (config.groups, config.memory_max) = (groups, memory_max)).await;
         let leader = eventually("the group has a leader", async || {
@@ -87,6 +94,18 @@ impl Cache {
         .await;
     }
 
+    /// Writes sessions, and locks in the way of older libraries. All have a TTL.
+    async fn write_state(&mut self) {
+        self.write(0, "session", 0..200, 1_000, TTL).await;
+        let locks = (0..20).flat_map(|n| [format!("SETNX lock:{n} x"), format!("PEXPIRE lock:{n} 3600000")]);
+        assert_eq!(pipeline(&mut self.writer, 0, locks).await, [":1"; 40]);
+    }
+
+    async fn assert_has_state(&mut self) {
+        assert_eq!(self.read(0, "session", 0..200).await, [0; 0]);
+        assert_eq!(self.read(0, "lock", 0..20).await, [0; 0]);
+    }
+
     /// Checks that new sessions and counters are kept. All their keys start with `prefix`.
     async fn assert_keeps_new_keys(&mut self, prefix: &str) {
         let session = format!("{prefix}session");
@@ -123,6 +142,63 @@ async fn pipeline(redis: &mut Redis, db: u16, commands: impl Iterator<Item = Str
 
 fn assert_few_are_missing(missing: usize, of: usize) {
     assert!(missing * 20 <= of, "{missing} of {of} are missing");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_refuses_writes_instead_of_evicting_sessions_and_locks() {
+    for groups in [1, 3] {
+        let mut cache = Cache::with_default_policy(1, groups, 2 * MIB).await;
+        cache.write_state().await;
+
+        let mut refusal = None;
+        for number in 0..500 {
+            let reply = cache.writer.call(&format!("SET page:{number} {}{TTL}", "x".repeat(40_000))).await;
+            if reply != "+OK" {
+                refusal = Some(reply);
+                break;
+            }
+        }
+
+        // More memory is the first remedy, and eviction comes with its consequence.
+        let refusal = refusal.expect("a write is refused");
+        let remedies =
+            ["-OOM", "raise --memory-max", "delete keys", "--eviction", "sessions, counters and locks"];
+        assert!(remedies.map(|text| refusal.find(text).expect(text)).is_sorted(), "{refusal}");
+        cache.assert_has_state().await;
+        assert_eq!(cache.gauge("quorate_evicted_total").await, 0.0);
+        cache.cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_large_bitfield_evicts_nothing_in_a_new_cluster() {
+    let mut cache = Cache::with_default_policy(1, 1, 2 * MIB).await;
+    cache.write_state().await;
+
+    cache.writer.call(&format!("BITFIELD bits SET u8 {} 1", 8 * 4 * MIB)).await;
+    eventually("the node is full", async || {
+        let reply = Redis::connect(cache.cluster.servers[0].resp).await.call("SET new 1 EX 60").await;
+        reply.starts_with("-OOM").then_some(())
+    })
+    .await;
+
+    cache.assert_has_state().await;
+    cache.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn evicting_namespace_of_a_new_cluster_evicts_only_its_own_keys() {
+    let mut cache = Cache::with_default_policy(1, 1, 4 * MIB).await;
+    cache.configure("1", json!({"eviction": "allkeys-s3-fifo"})).await;
+    cache.write_state().await;
+    assert_eq!(cache.gauge("quorate_eviction_enabled").await, 0.0, "an empty cache frees no memory");
+
+    cache.write(1, "page", 0..250, 40_000, TTL).await;
+    cache.await_evictions().await;
+
+    cache.assert_has_state().await;
+    assert_eq!(cache.gauge("quorate_eviction_enabled").await, 1.0, "full memory is no reason for an alert");
+    cache.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -148,7 +148,9 @@ async fn loaded_key_gets_a_ttl_if_it_could_not_be_evicted_without_one() {
         (json!({}), 3_000..=3_600),
         (json!({"eviction": "volatile-ttl", "ttl_max_ms": 9_000_000}), 8_000..=9_000),
         (json!({"eviction": "lru"}), -1..=-1),
-        (json!({"eviction": "none"}), -1..=-1),
+        (json!({"eviction": "none"}), 3_000..=3_600),
+        (json!({"eviction": "none", "default_ttl_ms": 9_000_000}), 8_000..=9_000),
+        (json!({"eviction": "volatile-lru"}), 3_000..=3_600),
     ] {
         let mut loading = Loading::start(settings.clone()).await;
         let ttl = loading.loaded_ttl("200").await;

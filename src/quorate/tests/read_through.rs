@@ -67,9 +67,9 @@ async fn uncacheable_responses_are_served_but_not_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_namespace_that_fails_open_serves_every_read_from_the_origin() {
+async fn full_namespace_serves_every_read_from_the_origin() {
     let (cluster, requests) = cluster_with_origin().await;
-    let settings = json!({ "keys_max": 3, "eviction": "none", "loader": { "fail_open": true } });
+    let settings = json!({ "keys_max": 3, "eviction": "none" });
     cluster.client(0).patch("/v1/namespaces/default", &settings.to_string()).await.json(200);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for key in ["a", "b", "c"] {
@@ -88,6 +88,34 @@ async fn full_namespace_that_fails_open_serves_every_read_from_the_origin() {
         // to the origin.
         assert_eq!((reply.matches('"').count(), requests.load(SeqCst)), (6, 3 * round), "{reply}");
     }
+    let response = cluster.client(0).get("/v1/raw/default/a").await;
+    assert_eq!((response.status, &response.body[..]), (200, &b"10"[..]));
+
+    // A lease would make the readers wait for each other, although nothing is stored.
+    assert!(redis.call("cache.get a fill 60000").await.starts_with("-OOM"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_node_serves_misses_from_the_origin_and_values_that_are_due_from_the_cache() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call("set due cached ex 600").await, "+OK");
+    assert_eq!(redis.call("config set maxmemory 1 maxmemory-policy noeviction").await, "+OK");
+    eventually("the node is full", async || {
+        Redis::connect(cluster.servers[0].resp)
+            .await
+            .call("set new v")
+            .await
+            .starts_with("-OOM")
+            .then_some(())
+    })
+    .await;
+
+    for (key, reply) in [("page", r#""1""#), ("page", r#""2""#), ("missing", "nil")] {
+        assert_eq!(redis.call(&format!("get {key}")).await, reply);
+    }
+    assert_eq!(redis.call("cache.get due fill 5000 refresh 900000").await, r#"["cached", nil]"#);
+    assert_eq!(requests.load(SeqCst), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,7 +50,7 @@ pub struct Options {
     pub log_segment: Option<u64>,
     /// Snapshot bytes that a node may send per second.
     pub snapshot_rate: Option<u64>,
-    /// Memory limit for a node's maps and log, in bytes.
+    /// Memory limit for a node's maps and log, in bytes. With one, the nodes evict the keys that have a TTL.
     pub memory_max: Option<u64>,
     /// The cgroup memory limit at which the kernel kills a node, in bytes; see [`super::memory_limit`].
     pub memory_limit: Option<u64>,
@@ -104,6 +104,7 @@ impl Options {
             ("--request-timeout", self.request_timeout.map(|timeout| timeout.as_millis() as u64)),
         ];
         let times = times.into_iter().filter_map(|(flag, ms)| Some([flag.to_owned(), format!("{}ms", ms?)]));
-        given.chain(times).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
+        let policy = self.memory_max.map(|_| ["--maxmemory-policy", "volatile-s3-fifo"].map(str::to_owned));
+        given.chain(times).chain(policy).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
     }
 }

@@ -123,7 +123,7 @@ async fn write_pipeline(
         let key = format!("{:016x}", random.next_u64());
         commands.extend(format!("*5\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${size}\r\n").bytes());
         commands.extend_from_slice(&text[..size]);
-        // Set a TTL, because the default eviction policy evicts only keys that have one.
+        // Set a TTL, because the nodes evict only keys that have one.
         commands.extend_from_slice(b"\r\n$2\r\nEX\r\n$5\r\n86400\r\n");
         sizes.push(size as u64);
     }

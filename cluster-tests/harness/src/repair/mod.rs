@@ -53,7 +53,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns a plan with the server's default settings.
+    /// Returns a plan with the server's default settings, apart from eviction.
     pub fn new(memory_max: u64, write_rate: u64, value_bytes: usize) -> Self {
         let options = Options {
             // Zero lets the server choose the number of groups.

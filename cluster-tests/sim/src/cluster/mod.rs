@@ -21,6 +21,7 @@ use quorate_checker::history::Operation;
 use quorate_checker::transactions::Transaction;
 use quorate_cluster::ClusterNode;
 use quorate_config::Config;
+use quorate_config::namespace::EvictionPolicy;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -130,6 +131,12 @@ impl Cluster {
                 MEMORY_MAX
             } else {
                 defaults.memory_max
+            },
+            // The workloads with a memory limit check eviction as well as refusals.
+            maxmemory_policy: if self.plan.redis.is_some() {
+                EvictionPolicy::VolatileS3Fifo
+            } else {
+                defaults.maxmemory_policy
             },
             seeds: (1..=self.plan.nodes).map(address).collect(),
             bootstrap_expect: expect,

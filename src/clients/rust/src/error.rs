@@ -199,8 +199,12 @@ impl ClientError {
     /// Returns whether the cache cannot serve requests at present: it is unreachable, overloaded, full or
     /// stopped.
     pub fn is_unavailable(&self) -> bool {
-        let is_full = matches!(self, Self::Rejected(problem) if problem.status == 507);
-        self.is_temporary() || is_full || matches!(self, Self::Closed(_))
+        self.is_temporary() || self.is_full() || matches!(self, Self::Closed(_))
+    }
+
+    /// Returns whether a write was refused for lack of memory or disk space.
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self, Self::Rejected(problem) if problem.status == 507)
     }
 
     /// Returns whether the same request may succeed later.

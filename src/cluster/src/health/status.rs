@@ -37,7 +37,10 @@ use crate::admin_requests::AdminRequest;
 use crate::cluster_version;
 use crate::health::availability::{Availability, BetterPeer};
 use crate::health::health_metrics;
-use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
+use crate::limits::{
+    AVAILABILITY_CHECK_INTERVAL_MIN, EVICTING_NODE_DIVISOR, LINK_BROKEN_AFTER, META_VOTERS_TARGET,
+    VIEW_TIMEOUT,
+};
 use crate::membership::peer_guard::PeerGuard;
 use crate::membership::{change_error, unknown_node};
 use crate::service_level::Condition;
@@ -143,7 +146,8 @@ impl Status {
     /// Returns the metrics of the control plane as Prometheus text.
     pub(crate) fn metrics(&self) -> String {
         let mut scrape = Scrape::default();
-        let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
+        let help = "1 if some keys may be evicted. If the default namespace has no eviction, they must be over a \
+             quarter of the node's data.";
         scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
 
         let help = "The part of a full quota that can be evicted, if that is less than a tenth. The namespace is \
@@ -205,14 +209,19 @@ impl Status {
         view
     }
 
-    /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
+    /// Returns whether eviction keeps the node within its memory limit, so that nearly full memory is normal.
     pub(crate) fn evicts(&self) -> bool {
-        // A learner has no quotas yet, and applies the evictions of its leader.
-        let is_learner = |group: &Group| !group.status().voters().contains(&self.storage.id);
-        self.metadata
-            .get()
-            .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
-            && self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group))
+        let Some(metadata) = self.metadata.get() else { return false };
+        if metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None {
+            // A learner has no quotas yet, and applies the evictions of its leader.
+            let is_learner = |group: &Group| !group.status().voters().contains(&self.storage.id);
+            return self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group));
+        }
+
+        // A small evicting namespace must not hide that the others are filling the memory.
+        let evictable: u64 = self.storage.data_groups().map(|group| group.quotas().evictable_bytes()).sum();
+        let all: u64 = self.storage.data_groups().map(|group| group.quotas().map_bytes()).sum();
+        evictable > all / EVICTING_NODE_DIVISOR
     }
 
     /// Returns the full quotas of which little can be evicted, in the groups that this node leads.

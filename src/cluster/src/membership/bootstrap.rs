@@ -710,7 +710,7 @@ impl Bootstrap {
         if self.metadata.write(&metadata, Condition::Absent).await? {
             tracing::info!(
                 cluster = plan.cluster_id,
-                eviction = config.maxmemory_policy.name(),
+                eviction = config.maxmemory_policy.redis_name(),
                 "cluster bootstrapped (change the eviction policy with `quorate namespace set`)"
             );
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_api::error::Result;
 use quorate_api::types::{Operation, OperationKind, OperationState};
+use quorate_config::namespace::EvictionPolicy;
 use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::new_operation;
 use quorate_node::{Read, ReadOk, Scope};
@@ -153,6 +154,10 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
 async fn migration_to_a_small_group_evicts_nothing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
+    node.namespaces()
+        .change("default", |own| own.eviction = Some(EvictionPolicy::VolatileS3Fifo))
+        .await
+        .unwrap();
     let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
     let from = node.group_of(&keys[0]).unwrap();
     let slot = keys[0].slot();

@@ -46,6 +46,15 @@ pub enum EvictionPolicy {
     VolatileS3Fifo,
 }
 
+/// Returns the last remedy in a message about full memory: how to turn eviction on, and what that removes.
+/// `namespace` is a name, or a placeholder for one.
+pub fn eviction_advice(namespace: &str) -> String {
+    format!(
+        "if a namespace is only a cache, `quorate namespace set {namespace} --eviction allkeys-s3-fifo` lets any \
+         of its keys be removed without an error, including sessions, counters and locks"
+    )
+}
+
 /// The error returned when a string is not the name of an [`EvictionPolicy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -67,8 +76,9 @@ const REDIS_POLICY_NAMES: [(&str, EvictionPolicy); 7] = [
 ];
 
 impl EvictionPolicy {
-    /// The policy of the `default` namespace in a new cluster.
-    pub const INITIAL: Self = Self::VolatileS3Fifo;
+    /// The policy of the `default` namespace in a new cluster. Sessions, counters and locks have TTLs too, so
+    /// only the user can tell which keys may be evicted. A cluster stores its policy when it is created.
+    pub const INITIAL: Self = Self::None;
 
     /// All policies, in documentation order.
     pub const ALL: [Self; 8] = [
@@ -246,8 +256,8 @@ pub struct LoaderSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub refresh_ms: Option<u64>,
-    /// If the cache is unavailable or full, reads are served by the origin and nothing is stored. By default
-    /// they fail.
+    /// If the cache is unavailable, reads are served by the origin and nothing is stored. By default they
+    /// fail.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fail_open: bool,
 }

@@ -63,7 +63,7 @@ pub(super) const ALLOW_INSECURE_RESP: Setting = Setting {
 pub(super) const MAXMEMORY_POLICY: Setting = Setting {
     name: "maxmemory-policy",
     value: "POLICY",
-    default: Some("volatile-s3-fifo"),
+    default: Some("noeviction"),
     help: "Eviction policy of the cluster",
     apply: |s, t| assign(&mut s.node.maxmemory_policy, parse(t)),
 };

@@ -60,6 +60,10 @@ impl GroupQuotas {
 }
 
 impl Evictor {
+    pub(crate) fn evictable_bytes(&self, map: &TtlMap) -> u64 {
+        self.quotas_of(map).evictable(map, None).bytes
+    }
+
     pub(crate) fn full_quotas(&self, map: &TtlMap) -> Vec<FullQuota> {
         let quotas = self.quotas_of(map);
         let mut found = Vec::new();

@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_config::namespace::eviction_advice;
+use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_state::command::{Command, Growth};
 use quorate_state::map::{Lookup, ProjectedEntry, TtlMap, ValuePart};
 
@@ -123,10 +124,10 @@ impl GroupQuotas {
 
         Some(format!(
             "the namespace has {used} {unit} in this group, whose share of the quota is {max}, and its eviction \
-             policy {} finds no key to evict; delete keys, raise the quota with `quorate namespace set \
-             --{setting}`, or let any key be evicted with `--eviction allkeys-s3-fifo` \
-             (over HTTP: PATCH /v1/namespaces/NAME)",
-            own.eviction.redis_name()
+             policy {} finds no key to evict; raise the quota with `quorate namespace set NAME --{setting}`, or \
+             delete keys; {} (over HTTP: PATCH /v1/namespaces/NAME)",
+            own.eviction.redis_name(),
+            eviction_advice("NAME")
         ))
     }
 }
@@ -170,11 +171,21 @@ impl Evictor {
             // A `Set` may name a second key that it only deletes: the marker for an absent key is stored in
             // another namespace, and deletes the key itself. Check only the key that is stored.
             let is_stored = |key: &&Key| command.as_set().is_none_or(|set| set.key == **key);
-            let mut written = command.written_keys().filter(is_stored).chain(imported);
+            // A fill lease is refused if its value would be. The readers of the key would otherwise wait for
+            // each other's loads, one after another, although none of them is stored.
+            let leased = leased_key(command);
+            let mut written = command.written_keys().filter(is_stored).chain(imported).chain(&leased);
             if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, slots, &stuck)) {
                 return Some(reason);
             }
         }
         None
     }
+}
+
+/// Returns the key whose fill lease a command acquires, if it does.
+fn leased_key(command: &Command) -> Option<Key> {
+    let Command::AcquireLock(lock) = command else { return None };
+    let namespace = Some(lock.key.namespace()).filter(|namespace| namespace & FILL_LEASES != 0)?;
+    Key::new(namespace & !FILL_LEASES, lock.key.user_key()).ok()
 }

@@ -259,8 +259,7 @@ fn is_refused(cache: &Cache, name: &str) -> bool {
 
 #[test]
 fn few_volatile_keys_are_found_among_many_persistent_ones() {
-    // `INITIAL` is a volatile policy: it evicts only keys that have a TTL.
-    let mut cache = Cache::new(EvictionPolicy::INITIAL, 2_000);
+    let mut cache = Cache::new(EvictionPolicy::VolatileS3Fifo, 2_000);
     for key in 0..1_997 {
         cache.set(&format!("{key}"), Expiry::Never, Condition::None);
     }
@@ -280,7 +279,7 @@ fn few_volatile_keys_are_found_among_many_persistent_ones() {
 
 #[test]
 fn full_namespace_whose_only_volatile_key_is_a_lock_refuses_writes() {
-    let mut cache = Cache::new(EvictionPolicy::INITIAL, 100);
+    let mut cache = Cache::new(EvictionPolicy::VolatileS3Fifo, 100);
 
     // A key that is written only if absent, and with a TTL, counts as a client's lock and is not evicted.
     cache.set("lock", Expiry::AfterMs(1_000_000), Condition::Absent);

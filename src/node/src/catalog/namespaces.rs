@@ -435,7 +435,11 @@ mod tests {
 
     #[test]
     fn namespace_without_settings_shows_inherited_values() {
-        let metadata = bootstrap(1, 1).initial_metadata();
+        let mut metadata = bootstrap(1, 1).initial_metadata();
+        assert_eq!(view(&metadata, 3, KeyCount::default()).eviction, EvictionPolicy::None);
+
+        metadata.settings.entry(DEFAULT_NAMESPACE).or_default().eviction =
+            Some(EvictionPolicy::VolatileS3Fifo);
         let shown = view(&metadata, 3, KeyCount::default());
         assert_eq!(
             (shown.name.as_str(), shown.settings.eviction, shown.eviction),

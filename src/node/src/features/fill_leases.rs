@@ -53,7 +53,7 @@ pub enum FillLease {
     NotNeeded,
     /// The caller acquired the lease and should fetch the value.
     Granted(FillToken),
-    /// Another reader has the lease.
+    /// Another reader has the lease, or the cache is too full to refresh the value that was found.
     Busy,
 }
 
@@ -154,9 +154,14 @@ impl FillLeases<'_> {
 
             let (_, current) = locks.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
-                match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, deadline).await? {
-                    Some(token) => return finished(found, FillLease::Granted(token)),
-                    None => continue,
+                match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, deadline).await {
+                    Ok(Some(token)) => return finished(found, FillLease::Granted(token)),
+                    Ok(None) => continue,
+                    // A full cache cannot refresh a value, but serves it until it expires.
+                    Err(error) if is_full(&error) && found.entry.is_some() => {
+                        return finished(found, FillLease::Busy);
+                    }
+                    Err(error) => return Err(error),
                 }
             };
             if current.owner == Fill::ABSENT {
@@ -306,6 +311,11 @@ impl FillLeases<'_> {
         }
         Ok(written)
     }
+}
+
+/// Returns whether a write was refused for lack of memory or disk space. Reads still succeed then.
+pub(crate) fn is_full(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::QuotaExceeded | ErrorKind::DiskFull)
 }
 
 fn lease_ended() -> Error {

@@ -240,8 +240,7 @@ impl BootstrapPlan {
     pub fn initial_metadata(&self) -> ClusterMetadata {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
-        let cache_defaults =
-            NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..Default::default() };
+        let defaults = NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..Default::default() };
         let slots = SlotTable::default().balanced_among(&(1..=self.groups).collect());
 
         ClusterMetadata {
@@ -266,7 +265,7 @@ impl BootstrapPlan {
             version_floor: 0,
             cluster_time_offset_ms: 0,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
-            settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
+            settings: BTreeMap::from([(DEFAULT_NAMESPACE, defaults)]),
             namespaces_created: 0,
             namespace_epochs: NamespaceEpochs::initial(),
             backups: None,

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::namespace::NamespaceSettings;
+use quorate_config::namespace::{NamespaceSettings, eviction_advice};
 use quorate_config::online::Capacity;
 use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group, QuotaRefusal};
@@ -35,11 +35,6 @@ use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Router;
 use crate::rpc::Declined;
 use crate::storage::{Shortage, describe_gaps};
-
-/// The advice in the error for a node whose memory is full, besides what to do with the present keys.
-const MEMORY_REMEDIES: &str = "raise --memory-max (`quorate config set`), add nodes, \
-    or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
-    (over HTTP: PATCH /v1/cluster/config or /v1/namespaces/default)";
 
 /// The memory that a node uses and its limit, in bytes.
 #[derive(Clone, Copy)]
@@ -253,10 +248,14 @@ impl Admission {
                 namespaces.any(|&(namespace, _)| metadata.eviction_of(namespace).can_evict(true))
             });
             let keys = if ttl_helps { "delete keys or give them a TTL" } else { "delete keys" };
-            return format!("{keys}, {MEMORY_REMEDIES}");
+            return format!(
+                "raise --memory-max (`quorate config set`), add nodes, or {keys}; {} (over HTTP: PATCH \
+                 /v1/cluster/config or /v1/namespaces/NAME)",
+                eviction_advice("NAME")
+            );
         }
         format!(
-            "the limit is below --memory-max, because {}; deleting large values or an eviction policy also helps",
+            "the limit is below --memory-max, because {}; deleting large values also helps",
             describe_gaps(gap_bytes)
         )
     }

@@ -110,6 +110,7 @@ async fn large_list_evicts_nothing_while_the_node_has_room() {
     const KEYS: usize = 150;
     let cluster = Cluster::single_with(|config| (config.groups, config.memory_max) = (3, 64 << 20)).await;
     let mut redis = crate::support::Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call("CONFIG SET maxmemory-policy volatile-s3-fifo").await, "+OK");
     let value = "v".repeat(100_000);
     for key in 0..KEYS {
         assert_eq!(redis.call(&format!("SET {key} {value} EX 1000")).await, "+OK");

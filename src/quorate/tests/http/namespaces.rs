@@ -30,15 +30,15 @@ async fn namespaces_are_created_updated_and_deleted() {
     let client = cluster.client(0);
     assert_eq!(
         get_namespace(client, "default").await["settings"]["eviction"],
-        "volatile-s3-fifo",
-        "a new cluster evicts only keys with a TTL"
+        "none",
+        "a new cluster evicts nothing"
     );
     client.get("/v1/kv/sessions/a").await.problem(404, "unknown-namespace");
     let created = client.put("/v1/namespaces/sessions", r#"{"keys_max":5}"#).await.json(200);
     assert_eq!(created, json!({ "name": "sessions", "db": 1024, "settings": { "keys_max": 5 } }));
     client.put("/v1/kv/sessions/a", r#"{"value":1}"#).await.json(201);
     let found = get_namespace(client, "sessions").await;
-    assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("volatile-s3-fifo")));
+    assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("none")));
     assert_eq!(found["settings"], json!({ "keys_max": 5 }));
     client.delete("/v1/namespaces/sessions").await.json(200);
     client.get("/v1/namespaces/sessions").await.problem(404, "unknown-namespace");
@@ -95,11 +95,14 @@ async fn lowered_quota_is_enforced_without_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn default_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl() {
+async fn volatile_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     fill(client, "default", 100, 10).await;
-    client.patch("/v1/namespaces/default", r#"{"keys_max":10}"#).await.json(200);
+    client
+        .patch("/v1/namespaces/default", r#"{"keys_max":10,"eviction":"volatile-s3-fifo"}"#)
+        .await
+        .json(200);
     let refusal = eventually("the quota is enforced", async || {
         let response = client.put("/v1/kv/default/new", r#"{"value":1}"#).await;
         if response.status == 507 {
@@ -109,7 +112,8 @@ async fn default_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl() 
         None
     })
     .await;
-    assert!(refusal.contains("allkeys-s3-fifo") && refusal.contains("--keys-max"), "{refusal}");
+    let remedies = ["--keys-max", "delete keys", "allkeys-s3-fifo", "sessions, counters and locks"];
+    assert!(remedies.map(|text| refusal.find(text).expect(text)).is_sorted(), "{refusal}");
     assert_eq!(get_namespace(client, "default").await["keys"], 100);
     cluster.stop().await;
 }

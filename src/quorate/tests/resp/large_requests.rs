@@ -77,6 +77,7 @@ async fn evictable_value_above_the_share_of_its_group_is_refused() {
     // The value fits into the node, but not into one of its two groups.
     let cluster = Cluster::single_with(|config| (config.groups, config.memory_max) = (2, 8 << 20)).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call("CONFIG SET maxmemory-policy volatile-s3-fifo").await, "+OK");
     assert_eq!(redis.call("SET {a}small 1").await, "+OK");
     let reply = redis.call(&format!("SET {{a}}large {} EX 600", "v".repeat(4 << 20))).await;
     assert!(reply.starts_with("-OOM") && reply.contains("4194304 bytes"), "{reply}");

@@ -84,6 +84,10 @@ pub(super) async fn assert_token_only_reads(client: &Client, token: &str) {
 pub(super) async fn assert_node_contents(http: SocketAddr, resp: SocketAddr) {
     assert_namespaces(&root_client(http), &NAMES).await;
 
+    // This was the default when the first fixtures were written, and a cluster keeps its policy.
+    let default = root_client(http).get("/v1/namespaces/default").await.json(200);
+    assert_eq!(default["eviction"], "volatile-s3-fifo");
+
     let mut redis = Redis::connect(resp).await;
     assert_eq!(redis.call_args(&["AUTH", AuthProcess::ROOT]).await, "+OK");
     assert_contents(&mut redis, &NAMES).await;

@@ -41,7 +41,7 @@ const EXAMPLES: &[Example] = &[
     ("Skip the job if it is running elsewhere", "quorate lock nightly --wait 0s -- ./report.sh"),
     ("List the namespaces and their database numbers", "quorate namespace list"),
     ("Create a namespace that Redis clients select as database 1", "quorate namespace set sessions --db 1"),
-    ("Set quotas and an eviction policy", "quorate namespace set sessions --memory-max 2GiB --keys-max 1000000 --eviction lru"),
+    ("Set quotas and an eviction policy", "quorate namespace set pages --memory-max 2GiB --keys-max 1000000 --eviction lru"),
     ("Delete a namespace and its keys", "quorate namespace delete sessions"),
     ("Import a Redis dump", "quorate import dump.rdb"),
     ("Copy a running Redis, and keep importing its changes", "quorate import redis://10.0.0.9:6379 --follow"),

@@ -36,8 +36,7 @@ class Quorate(Deployment):
         for node in self.nodes:
             # The server's default, which the documented health check relies on.
             node.env["QUORATE_SHUTDOWN_DELAY"] = "3s"
-        # Job queues require this.
-        self.cluster.start().disable_eviction()
+        self.cluster.start()
         print(f"Quorate with {DATA_GROUPS} groups. Before each fault, its node becomes the leader of all groups.")
 
     def sentinel_port(self, node):

@@ -33,8 +33,6 @@ def ports(module_testbed, cluster):
     clustered = Redis(module_testbed, *flags).start()
     call(clustered.resp, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     clustered.wait_until("serves all slots", lambda: "cluster_state:ok" in call(clustered.resp, "CLUSTER", "INFO"))
-    # BullMQ requires this.
-    cluster.disable_eviction()
     return {"redis": [standalone.resp, clustered.resp], "quorate": [cluster.node(1).resp, cluster.node(1).resp_cluster]}
 
 

@@ -36,7 +36,8 @@ pub(super) enum Lookup {
     Granted(FillLease, Option<EntryValue>),
     /// The key is missing, and another caller is loading it.
     Busy,
-    /// The caller must load the key without the cache, because the circuit breaker is open.
+    /// The caller must load the key without the cache, because the cache is full or the circuit breaker is
+    /// open.
     Bypassed,
 }
 
@@ -130,6 +131,7 @@ async fn request_lease(
             }
             (None, problem.fill)
         }
+        Err(error) if error.is_full() => return Ok(Lookup::Bypassed),
         Err(error) => return Err(error),
     };
     let Some(token) = token else { return Ok(Lookup::Found(cached)) };
@@ -160,8 +162,8 @@ struct Grant {
 }
 
 impl FillLease {
-    /// Stores a loaded value. If the lease was revoked or the cache is unavailable, the value may not be
-    /// stored, but that is not an error.
+    /// Stores a loaded value. If the lease was revoked or the cache is full or unavailable, the value may
+    /// not be stored, but that is not an error.
     pub(super) async fn fill(self, value: Bytes, put: &Put) -> Result<(), ClientError> {
         self.store(&put.body()?, Some(value)).await
     }

@@ -123,7 +123,7 @@ impl fmt::Debug for TagsOf {
 /// A key that this caller loads.
 struct Load {
     key: String,
-    /// `None` if the loaded value is not to be stored, because the cache is unavailable.
+    /// `None` if the loaded value is not to be stored, because the cache is full or unavailable.
     lease: Option<FillLease>,
     /// The value that is being refreshed.
     cached: Option<Bytes>,
@@ -221,7 +221,7 @@ impl<S: Clone> Cache<S> {
 impl<S> Cache<S> {
     /// Reads a key, and calls `load` if it is missing and no other caller is loading it. `None` means that
     /// the origin has no such key. A loaded value passes through the serializer, so it equals what a later
-    /// hit returns.
+    /// hit returns. If the cache is full, each caller loads the key, and gets a value that is not stored.
     ///
     /// The result is never older than an invalidation that returned before the call.
     ///

@@ -6,8 +6,8 @@
 //! until it expires. A circuit breaker ([`Breaker`]) protects a failing origin. Limits are per namespace,
 //! so a slow origin does not affect the others.
 //!
-//! With [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache. It fetches the key within the
-//! same limits, and stores nothing.
+//! If the cache is full, each reader fetches the key within the same limits, and stores nothing. With
+//! [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache in the same way.
 
 mod circuit_breaker;
 mod origin;
@@ -34,6 +34,7 @@ use quorate_telemetry::metrics::Scrape;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use crate::features::fill_leases::is_full;
 use crate::limits::{
     CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, LOADED_TTL_MS, READ_BATCH_BYTES_MAX,
 };
@@ -47,7 +48,7 @@ pub enum LoadedKey {
     Unchanged,
     /// The origin's response was cached just now.
     Stored,
-    /// The origin forbids caching this value, so only this request gets it.
+    /// The origin forbids caching this value, or the cache is full, so only this request gets it.
     Uncached(Bytes, Content),
     /// The cache is unavailable, so this is the origin's response. The key must not be read from the cache.
     Bypassed(Option<(Bytes, Content)>),
@@ -124,12 +125,8 @@ impl Loader {
 
     /// Returns whether a reader that got this error from the cache is served by the origin instead.
     fn bypasses(&self, error: &Error) -> bool {
-        use ErrorKind::{DiskFull, Moving, NoLeader, NotReady, QueueFull, QuotaExceeded, Timeout};
-        self.settings.fail_open
-            && matches!(
-                error.kind,
-                NoLeader | NotReady | Moving | Timeout | QueueFull | QuotaExceeded | DiskFull
-            )
+        use ErrorKind::{Moving, NoLeader, NotReady, QueueFull, Timeout};
+        self.settings.fail_open && matches!(error.kind, NoLeader | NotReady | Moving | Timeout | QueueFull)
     }
 }
 
@@ -223,6 +220,7 @@ impl ReadThrough<'_> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
         let loader = self.loaders.with(key.namespace(), settings);
         match self.load_into_cache(loader.clone(), key, deadline).await {
+            Err(error) if is_full(&error) => self.fetch_uncached(&loader, key, deadline).await,
             Err(error) if loader.bypasses(&error) => {
                 loader.check_breaker(key)?;
                 Ok(LoadedKey::Bypassed(self.fetch(&loader, key).await?.value))
@@ -284,14 +282,19 @@ impl ReadThrough<'_> {
                         return Err(failed("timed out waiting for another reader's fetch"));
                     }
                     if self.node.fill_leases().is_uncacheable(key, deadline).await? {
-                        let response = timeout_at(deadline, self.fetch(&loader, key)).await;
-                        let response = response.unwrap_or_else(|_| Err(failed("the origin timed out")))?;
-                        return Ok(LoadedKey::uncached(response.value));
+                        return self.fetch_uncached(&loader, key, deadline).await;
                     }
                 }
                 FillLease::NotNeeded | FillLease::Busy => return Ok(LoadedKey::Unchanged),
             }
         }
+    }
+
+    /// Fetches a key for one reader, without a fill lease.
+    async fn fetch_uncached(&self, loader: &Loader, key: &Key, deadline: Instant) -> Result<LoadedKey> {
+        let response = timeout_at(deadline, self.fetch(loader, key)).await;
+        let response = response.unwrap_or_else(|_| Err(failed("the origin timed out")))?;
+        Ok(LoadedKey::uncached(response.value))
     }
 
     async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
@@ -319,13 +322,12 @@ impl ReadThrough<'_> {
     }
 
     /// Returns the expiry of a value whose origin states no freshness. A loaded key can always be fetched
-    /// again, so it must not become one that the namespace's policy cannot evict.
+    /// again, so it must not stay forever because the namespace's policy cannot evict it.
     fn default_expiry(&self, namespace: NamespaceId) -> Expiry {
         let needs_ttl = self.node.inner.requests.router.metadata().is_some_and(|metadata| {
-            let policy = metadata.eviction_of(namespace);
             let expires =
                 metadata.settings.get(&namespace).is_some_and(NamespaceSettings::expires_by_default);
-            policy.can_evict(true) && !policy.can_evict(expires)
+            !expires && !metadata.eviction_of(namespace).can_evict(false)
         });
         if needs_ttl { Expiry::JitteredMs(LOADED_TTL_MS) } else { Expiry::Default }
     }
@@ -372,6 +374,7 @@ impl ReadThrough<'_> {
         }
 
         match written {
+            Err(error) if is_full(&error) => Ok(LoadedKey::uncached(value)),
             Err(error) if loader.bypasses(&error) => Ok(LoadedKey::Bypassed(value)),
             // After a version mismatch, the next read sees the newer state of the key.
             Err(error) if error.kind != ErrorKind::VersionMismatch => Err(error.without_outcome()),

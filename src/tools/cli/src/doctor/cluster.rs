@@ -9,6 +9,7 @@ use quorate_api::types::{
     BackupState, ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode,
 };
 use quorate_cli_io::text_format::format_bytes;
+use quorate_config::namespace::eviction_advice;
 use quorate_config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_primitives::NodeId;
 use quorate_primitives::slot::SLOTS;
@@ -421,9 +422,12 @@ fn memory(cluster: &ClusterView) -> Vec<Finding> {
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
         if u128::from(used) * 100 > u128::from(limit) * u128::from(share_max) {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
-            let hint = "let any key be evicted (quorate namespace set default --eviction allkeys-s3-fifo), raise the limit \
-                 (quorate config set memory-max), or add a node; above the limit writes are refused";
-            check.problem(detail, needing_quorum(cluster, hint));
+            let hint = format!(
+                "raise the limit (quorate config set memory-max), add a node, or delete keys, because writes are \
+                 refused above the limit; {}",
+                eviction_advice("NAME")
+            );
+            check.problem(detail, needing_quorum(cluster, &hint));
         }
     }
     check.or_passed("every node has enough free memory, or evicts keys")
@@ -449,9 +453,8 @@ fn eviction(cluster: &ClusterView) -> Vec<Finding> {
             Vec::from_iter(groups)
         );
         let hint = format!(
-            "delete keys, raise the limit ({raise}), or let any key be evicted (quorate namespace set {} \
-             --eviction allkeys-s3-fifo)",
-            namespace.unwrap_or("default")
+            "raise the limit ({raise}), or delete keys; {}",
+            eviction_advice(namespace.unwrap_or("NAME"))
         );
         check.problem(detail, needing_quorum(cluster, &hint));
     }

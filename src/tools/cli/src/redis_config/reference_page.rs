@@ -13,7 +13,7 @@ shows how. Each directive has one of four outcomes, and this page has a table fo
 - *Unnecessary*: Quorate has no use for the directive.
 
 Quorate's own flags, environment variables and configuration file take [precedence](configuration.md#precedence) over the directives. A node
-that reads directives also uses Redis's defaults: port 6379 on all addresses without TLS, protected mode, the eviction policy `noeviction`,
+that reads directives also uses Redis's defaults: port 6379 on all addresses without TLS, protected mode,
 and the working directory as the data directory. Its port for Redis Cluster clients is off. The environment variable
 `QUORATE_REDIS_DEFAULTS` may contain lines of directives, which the node reads before all others.
 

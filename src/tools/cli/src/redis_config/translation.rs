@@ -22,14 +22,13 @@ const PORT_DEFAULT: u16 = 6379;
 /// so that the server also starts if it is unavailable.
 const BIND_DEFAULT: &str = "* -::*";
 /// The settings in which Redis's defaults differ from Quorate's, apart from the address.
-const REDIS_DEFAULTS: [(&str, &str); 6] = [
+const REDIS_DEFAULTS: [(&str, &str); 5] = [
     ("data-dir", "."),
     // The peer port needs no password, so every account on the machine could read the keys through it.
     ("peer", "none"),
     ("resp-cluster", "none"),
     ("allow-insecure-resp", "yes"),
     ("protected-mode", "yes"),
-    ("maxmemory-policy", "noeviction"),
 ];
 
 /// The equivalent of a Redis configuration. It has no `Debug`, because it contains passwords.

@@ -318,7 +318,7 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
     assert!(hint(1, "nodes").contains("quorate node remove 3") && !hint(2, "nodes").contains("node remove"));
     assert!(hint(0, "versions").starts_with("finish") && hint(1, "versions").contains("ok-to-stop 1"));
     assert!(
-        hint(1, "memory").starts_with("let any key")
+        hint(1, "memory").starts_with("raise the limit")
             && hint(2, "memory").starts_with("first restore the quorum")
     );
     assert_eq!(hint(1, "quorum"), "do not stop nodes 1,2; start or replace node 3");
