@@ -19,6 +19,7 @@ pub mod online;
 mod protected_mode;
 pub mod read_consistency;
 pub mod resource_plan;
+pub mod saves;
 mod secret;
 pub mod settings;
 pub mod spelling;
@@ -41,6 +42,7 @@ pub use tls::TlsFiles;
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use crate::resource_plan::HostLimits;
+use crate::saves::{SavePoints, ShutdownSave};
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
 /// environment variable ([`settings`]).
@@ -181,8 +183,14 @@ pub struct Config {
     pub notify_keyspace_events: KeyspaceEventFlags,
     /// The data files of Redis, relative to `data_dir`. A new single node imports the first that exists.
     pub import_files: Vec<PathBuf>,
-    /// The dump that `SAVE` and `BGSAVE` write, relative to `data_dir`, if any.
+    /// The dump that a save writes, relative to `data_dir`, if any.
     pub dbfilename: Option<PathBuf>,
+    /// When a single node writes its dump automatically.
+    pub save: SavePoints,
+    /// Whether a single node writes its dump after SIGINT.
+    pub shutdown_on_sigint: ShutdownSave,
+    /// Whether a single node writes its dump after SIGTERM.
+    pub shutdown_on_sigterm: ShutdownSave,
     /// How long a node may be down before its replicas are replaced on other nodes, in ms.
     pub replace_after: u64,
     /// The version above which this node keeps its cluster from rising.
@@ -293,6 +301,9 @@ impl Default for Config {
                 .map(PathBuf::from)
                 .to_vec(),
             dbfilename: None,
+            save: SavePoints::default(),
+            shutdown_on_sigint: ShutdownSave::Default,
+            shutdown_on_sigterm: ShutdownSave::Default,
             replace_after: 300_000,
             cluster_version_max: ClusterVersion::NEWEST,
             memory_max: 4 << 30,

@@ -22,13 +22,16 @@ use crate::server::{self, is_given};
 /// The settings that default to `none`, so that a node opens only the ports that its application chooses.
 const OFF_BY_DEFAULT: [&str; 5] = ["http", "peer", "resp", "resp-cluster", "import-files"];
 /// The settings that only `quorate serve` implements, each with what an application does instead.
-const OF_THE_BINARY: [(&str, &str); 6] = [
+const OF_THE_BINARY: [(&str, &str); 9] = [
     ("log", "filter the events in the application's tracing subscriber"),
     ("log-format", "format the events in the application's tracing subscriber"),
     ("threads", "configure the application's tokio runtime"),
     ("otlp-endpoint", "export the spans from the application's tracing subscriber"),
     ("import-files", "run `quorate import` against the HTTP API"),
     ("dbfilename", "run `quorate export` against the HTTP API"),
+    ("save", "run `quorate export` against the HTTP API"),
+    ("shutdown-on-sigint", "handle the signal in the application"),
+    ("shutdown-on-sigterm", "handle the signal in the application"),
 ];
 
 /// The settings of a node that has not started yet.

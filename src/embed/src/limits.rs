@@ -30,3 +30,9 @@ pub(crate) const RELEASE_AFTER_FAILURE_TIMEOUT: Duration = Duration::from_secs(1
 pub(crate) const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// How often an embedded node checks whether one of its essential tasks has died.
 pub(crate) const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node with a dump checks its save points.
+pub(crate) const SAVE_POINT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest pause after an automatic dump has failed, as in Redis.
+pub(crate) const DUMP_RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
+/// That pause is at least the duration of the failed attempt times this number.
+pub(crate) const DUMP_RETRY_FACTOR: u32 = 4;

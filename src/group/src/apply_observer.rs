@@ -63,6 +63,8 @@ pub(crate) struct AppliedState {
     version: AtomicU64,
     /// The newest version that the snapshot is known to cover.
     snapshot_version: AtomicU64,
+    /// The number of changes in the entries that this replica has applied since it was opened.
+    pub(crate) applied_changes: AtomicU64,
     /// Whether a cross-group transaction locks any key.
     has_locked_keys: AtomicBool,
     /// The last applied entry that began a leadership or changed the membership.
@@ -98,6 +100,7 @@ impl AppliedState {
             expiry_time: AtomicU64::new(NO_EXPIRY_TIME),
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
+            applied_changes: AtomicU64::new(0),
             has_locked_keys: AtomicBool::new(false),
             role_entry: Mutex::new(None),
             role_changed: Notify::new(),
@@ -151,6 +154,13 @@ impl AppliedState {
         log_id.leader_id.node_id == self.node
     }
 
+    /// Counts the changes since the last call of `applied`. No entry changes 2^32 keys, so a larger step has
+    /// only raised the version.
+    fn count_changes(&self, map: &TtlMap) {
+        let changes = u32::try_from(map.version().saturating_sub(self.version())).unwrap_or(0);
+        self.applied_changes.fetch_add(changes.into(), Ordering::Relaxed);
+    }
+
     fn record_role_change(&self, log_id: &LogId) {
         *self.role_entry.lock() = Some(*log_id);
         self.role_changed.notify_one();
@@ -167,6 +177,7 @@ impl AppliedState {
 
 impl ApplyObserver for AppliedState {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
+        self.count_changes(map);
         self.next_index.store(log_id.index + 1, Ordering::Relaxed);
         self.clock.observe_entry(&log_id.leader_id, map.time_ms());
         if log_id.leader_id.node_id == self.node && self.first_index_of(log_id.leader_id).is_none() {

@@ -1,6 +1,7 @@
 //! Takes the snapshots of a replica, and purges the log entries that they cover.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::Context as _;
 use openraft::metrics::WaitError;
@@ -152,6 +153,11 @@ impl ReplicaSnapshots {
     /// Returns about how many applied changes the snapshot does not cover. They are applied again at a start.
     pub fn changes_since_snapshot(&self) -> u64 {
         self.leadership.applied.changes_since_snapshot()
+    }
+
+    /// Returns how many changes this replica has applied since it was opened, whatever snapshots cover.
+    pub fn applied_changes(&self) -> u64 {
+        self.leadership.applied.applied_changes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of entries in the map. It is one input to the decision when to take a snapshot.

@@ -386,3 +386,6 @@ pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How far the cluster time may be behind a time that a group remembers before it is advanced, in ms. The
 /// clocks of the groups drift, and the nodes' estimates of them differ, by much less than this.
 pub const CLUSTER_TIME_LAG_MS_MAX: u64 = 500;
+
+/// How often the save of a stopping node checks whether an earlier save has ended.
+pub const SAVE_POLL: Duration = Duration::from_millis(20);

@@ -8,6 +8,7 @@ mod client_library;
 mod contended_transactions;
 mod copied_cluster;
 mod corrupt_data_dir;
+mod dumps;
 mod embedding;
 mod full_cache;
 mod full_disk;

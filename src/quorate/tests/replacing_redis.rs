@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
 use quorate_runtime::clock::wall_ms;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::support::{ROOT, Redis, configure_process, eventually, request};
@@ -444,6 +445,28 @@ async fn saves_write_the_dump_that_a_backup_job_copies() {
     // it.
     fs::write(&file, older).unwrap();
     assert!(refusal(command(dir.path(), "")).contains("delete node.json, log and snapshots"));
+}
+
+#[tokio::test]
+async fn copy_of_the_dump_is_current_without_any_command_of_the_backup_job() {
+    let [dir, restored] = [(); 2].map(|()| quorate_test_dir::tempdir().unwrap());
+    let file = dir.path().join("dump.rdb");
+    fs::write(&file, dump("regular_set")).unwrap();
+
+    // The import renames the dump of Redis, and the first save point replaces it.
+    let mut server = RedisServer::start(command(dir.path(), "--save 1 1000"));
+    let mut redis = server.ready().await;
+    eventually("there is a dump", async || file.exists().then_some(())).await;
+
+    assert_eq!(redis.call("SET k last").await, "+OK");
+    kill_process(Pid::from_child(&server.child), Signal::TERM).unwrap();
+    assert!(server.child.wait().unwrap().success());
+
+    fs::copy(&file, restored.path().join("dump.rdb")).unwrap();
+    let server = RedisServer::start(command(restored.path(), ""));
+    let mut redis = server.ready().await;
+    assert_eq!(redis.call("GET k").await, r#""last""#);
+    assert_eq!(redis.call("SCARD regular_set").await, ":6");
 }
 
 #[test]

@@ -357,7 +357,7 @@ impl Backups {
     }
 
     async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {
-        if self.storage.is_draining() {
+        if !self.storage.serves_backups() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
         }
 

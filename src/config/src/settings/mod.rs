@@ -280,6 +280,9 @@ pub const SETTINGS: &[Setting] = &[
     redis::NOTIFY_KEYSPACE_EVENTS,
     redis::IMPORT_FILES,
     redis::DBFILENAME,
+    redis::SAVE,
+    redis::SHUTDOWN_ON_SIGINT,
+    redis::SHUTDOWN_ON_SIGTERM,
     Setting {
         name: "replace-after",
         value: "TIME",

@@ -89,6 +89,28 @@ pub(super) const DBFILENAME: Setting = Setting {
     name: "dbfilename",
     value: "FILE|none",
     default: Some("none"),
-    help: "Dump in Redis's format that SAVE and BGSAVE write, relative to --data-dir",
+    help: "Dump in Redis's format that SAVE, BGSAVE and --save write, relative to --data-dir",
     apply: |s, t| assign(&mut s.node.dbfilename, text(t).map(|name| (name != "none").then(|| name.into()))),
+};
+pub(super) const SAVE: Setting = Setting {
+    name: "save",
+    value: "POINTS|none",
+    default: Some("3600 1 300 100 60 10000"),
+    help: "Save points, as pairs of seconds and changes. A single node writes --dbfilename once both numbers of a \
+         pair are reached, and when it stops",
+    apply: |s, t| assign(&mut s.node.save, parse(t)),
+};
+pub(super) const SHUTDOWN_ON_SIGINT: Setting = Setting {
+    name: "shutdown-on-sigint",
+    value: "default|save|nosave",
+    default: Some("default"),
+    help: "Whether a single node writes --dbfilename after SIGINT; default: if it has save points",
+    apply: |s, t| assign(&mut s.node.shutdown_on_sigint, parse(t)),
+};
+pub(super) const SHUTDOWN_ON_SIGTERM: Setting = Setting {
+    name: "shutdown-on-sigterm",
+    value: "default|save|nosave",
+    default: Some("default"),
+    help: "Like --shutdown-on-sigint, for SIGTERM",
+    apply: |s, t| assign(&mut s.node.shutdown_on_sigterm, parse(t)),
 };

@@ -9,6 +9,7 @@
 //! 4. [`Server::stop_cause`] waits until the node must stop, and [`Server::shutdown`] stops it.
 
 mod certificates;
+mod dumps;
 mod resp_listeners;
 mod settings;
 mod shutdown;
@@ -32,6 +33,7 @@ use tokio::sync::oneshot;
 use tracing::info;
 
 use self::certificates::CertificateWatcher;
+use self::dumps::Dumps;
 use self::resp_listeners::RespListeners;
 pub(crate) use self::settings::is_given;
 pub use self::settings::{complete_settings, fit_settings, log_plan, set_aside_removed_node, warn_set_aside};
@@ -43,7 +45,7 @@ use crate::limits::STARTUP_HOLD_MAX;
 /// The functions that only the binary adds to a node.
 #[derive(Default)]
 pub struct Hooks {
-    /// The function that writes the file of `--dbfilename` for `SAVE` and `BGSAVE`.
+    /// The function that writes the file of `--dbfilename`.
     pub dump_writer: Option<DumpWriter>,
     /// Each item makes the node reload its certificates at once, in addition to the regular checks.
     pub reload_requests: Option<BoxStream<'static, ()>>,
@@ -90,6 +92,7 @@ pub struct Server {
     clients: ClientListeners,
     /// How the shutdown timeout is divided between client requests and the node.
     budget: ShutdownBudget,
+    dumps: Option<Dumps>,
     _certificates: CertificateWatcher,
 }
 
@@ -122,7 +125,8 @@ impl Server {
         info!(node = config.id, http = %shown_http(config, http), "starting");
 
         let certificates = CertificateWatcher::spawn(security, hooks.reload_requests);
-        Self { starting, http, routes, clients, budget, _certificates: certificates }
+        let dumps = Dumps::of(config, hooks.dump_writer);
+        Self { starting, http, routes, clients, budget, dumps, _certificates: certificates }
     }
 
     pub(crate) fn routes(&self) -> Arc<ServedRoutes> {

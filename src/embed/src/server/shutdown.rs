@@ -3,6 +3,7 @@
 //! in-flight client requests finish, and the node closes the log.
 //!
 //! Shutdown ends within `--drain-timeout` after the delay, and reports any step that it did not complete.
+//! The time in which a single node writes its dump does not count.
 
 use std::time::Duration;
 
@@ -95,10 +96,19 @@ impl ClientListeners {
 }
 
 impl Server {
-    /// Waits until a Redis client sends `SHUTDOWN`, or the node or a listener fails. Once this has returned,
-    /// the caller must call [`Self::shutdown`].
+    /// Waits until a Redis client sends `SHUTDOWN`, or the node or a listener fails. Meanwhile, it writes
+    /// the dump at its save points. Once this has returned, the caller must call [`Self::shutdown`].
     pub async fn stop_cause(&mut self, node: &ClusterNode) -> StopCause {
+        let dumps = self.dumps.as_ref();
+        let save_points = async {
+            match dumps {
+                Some(dumps) => dumps.follow_save_points(node).await,
+                None => std::future::pending().await,
+            }
+        };
+
         tokio::select! {
+            never = save_points => match never {},
             request = node.storage().stop_requested() => {
                 info!(within_ms = self.budget.total.as_millis() as u64, "stopping: a client has sent SHUTDOWN");
                 match request {
@@ -121,7 +131,7 @@ impl Server {
     pub fn shutdown(self, node: &ClusterNode, cause: StopCause) -> BoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async move {
             // Keep the certificate watcher alive until the end, because the node still accepts connections.
-            let Self { clients, budget, _certificates, .. } = self;
+            let Self { clients, budget, dumps, _certificates, .. } = self;
 
             // From now on, `/readyz` fails.
             node.storage().drain();
@@ -132,9 +142,17 @@ impl Server {
                 redirect_clients(node, delay).await;
             }
 
-            let deadline = Instant::now() + budget.total;
+            let mut deadline = Instant::now() + budget.total;
             let has_resp_failed = clients.has_resp_failed;
             let served = clients.stop().await;
+
+            // No client can write any more, so this dump has every acknowledged write.
+            if let Some(dumps) = dumps.filter(|_| node.storage().failure().is_none()) {
+                let started_at = Instant::now();
+                dumps.write_final(node, budget.total).await;
+                deadline += started_at.elapsed();
+            }
+
             info!("client requests have finished; stopping the groups");
             let stopped = node.shutdown_by(deadline).await;
 

@@ -74,6 +74,7 @@ impl Functions {
             let condition = current.version.map_or(Condition::Absent, Condition::Version);
             let encoded = encode(&changed)?;
             if self.metadata.write_value(functions_key(), encoded, Content::Octets, condition).await? {
+                self.metadata.storage.count_library_change();
                 return Ok(Ok(()));
             }
         }

@@ -69,7 +69,7 @@ impl<T> MetadataChange<T> {
 
 /// The cluster metadata and the other keys of the meta group.
 pub struct MetadataStore {
-    storage: Arc<Storage>,
+    pub(super) storage: Arc<Storage>,
     requests: Arc<Requests>,
     /// The local copy as the meta group stores it: its version and its JSON.
     published: watch::Sender<StoredMetadata>,

@@ -50,7 +50,7 @@ use quorate_runtime::clock;
 use quorate_transport::peer::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
 use saves::Saves;
-pub use saves::{DumpFuture, SaveError, SaveStatus, dump_fingerprint};
+pub use saves::{DumpFuture, SaveContent, SaveError, SaveStatus, dump_fingerprint};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 pub use transfer_charge::TransferCharge;
@@ -112,7 +112,7 @@ pub struct Storage {
     pub snapshots: Snapshots,
     /// Detects a data directory with files from different moments. `None` if the stores are simulated.
     generation: Option<Generation>,
-    /// The state of the snapshots that clients request with `SAVE` and `BGSAVE`.
+    /// The state of the dump, and of the snapshots that clients request with `SAVE` and `BGSAVE`.
     saves: Mutex<Saves>,
     /// The frozen views (copy-on-write clones of data) that clients, backups and migrations are reading.
     pub views: FrozenViews,
@@ -163,6 +163,7 @@ impl Storage {
         Self {
             id: config.id,
             config: ArcSwap::new(config.clone()),
+            saves: Mutex::new(Saves::new(&config)),
             own_config: config,
             cluster_memory_max: Mutex::default(),
             transport: deps.transport.clone(),
@@ -172,7 +173,6 @@ impl Storage {
             disk,
             snapshots: Snapshots::default(),
             generation,
-            saves: Mutex::new(Saves::new()),
             views: FrozenViews::default(),
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),

@@ -237,9 +237,6 @@ pub const PATTERN_STEPS_MAX: usize = 32 << 20;
 /// replies.
 pub(crate) const RESP_YIELD_CHECK_BYTES: usize = 8 << 10;
 
-/// How often `SHUTDOWN SAVE` checks whether an earlier save has ended.
-pub const SAVE_POLL: Duration = Duration::from_millis(20);
-
 /// The number of latency spikes that `LATENCY HISTORY` keeps, as in Redis.
 pub const LATENCY_SPIKES_MAX: usize = 160;
 

@@ -20,9 +20,14 @@ impl Signals {
 
     /// Waits for either signal.
     pub async fn next(&mut self) {
+        self.next_kind().await;
+    }
+
+    /// Waits for either signal, and returns which one has arrived.
+    pub async fn next_kind(&mut self) -> SignalKind {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
         }
     }
 }

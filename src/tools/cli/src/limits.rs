@@ -52,3 +52,7 @@ pub const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
 /// `quorate lock` sends SIGTERM when the TTL divided by this number remains. A renewal starts after a third
 /// of the TTL, so it has one third to succeed, and the command has the last third to stop.
 pub const LOCK_GRACE_DIVISOR: u32 = 3;
+
+/// A dump is synced whenever it has grown by this many bytes. One large sync at its end would delay the
+/// syncs of the log.
+pub(crate) const DUMP_UNSYNCED_BYTES_MAX: usize = 4 << 20;

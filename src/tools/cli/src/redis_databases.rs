@@ -48,11 +48,16 @@ impl DatabaseSelection {
     }
 }
 
-/// Returns a warning if a namespace with an application's keys is missing from a copy of all databases.
-pub(crate) fn left_out_warning(selection: DatabaseSelection, id: NamespaceId, name: &str) -> Option<String> {
+/// Returns whether a namespace with an application's keys is missing from a copy of all databases.
+pub(crate) fn is_left_out(selection: DatabaseSelection, id: NamespaceId, name: &str) -> bool {
     // Imports and mirrors keep their own records in these namespaces.
     let is_internal = name == IMPORTS || name == MIRROR_CURSORS || name.ends_with(MIRROR_STAMPS);
-    (selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal).then(|| {
+    selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal
+}
+
+/// Returns a warning if a namespace [is left out](is_left_out).
+pub(crate) fn left_out_warning(selection: DatabaseSelection, id: NamespaceId, name: &str) -> Option<String> {
+    is_left_out(selection, id, name).then(|| {
         format!(
             "The namespace {name} is left out, because it is not one of the databases below {NUMBERED_NAMESPACES}. \
              Copy it separately, with --namespace {name}."

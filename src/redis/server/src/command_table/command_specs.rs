@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "bgsave", -1, "1.0.0", "Take snapshots of this node's replicas in the background.")
-            .differs("As SAVE."),
+            .differs("As SAVE, whose errors show in rdb_last_bgsave_status."),
         ServerCommand::Bgsave,
     ),
     (
@@ -172,8 +172,8 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "lastsave", 1, "1.0.0", "Get the Unix time of this node's last snapshots.")
-            .differs("Automatic snapshots count too, once every data group on the node has taken one. They do \
-                 not count if the node writes dumps (--dbfilename)."),
+            .differs("Automatic snapshots count too, once every data group on the node has taken one. If the \
+                 node writes dumps (--dbfilename), it is the time of the last dump."),
         ServerCommand::Lastsave,
     ),
     (
@@ -265,9 +265,9 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "save", 1, "1.0.0", "Take snapshots of this node's replicas.").with(&[NoMulti]).differs(
-            "Writes a dump only with --dbfilename, which is set when the node runs as redis-server. Does not block \
-             other clients. A snapshot shortens the next start; writes are \
-             durable without it. Use `quorate backup` for a copy of the data.",
+            "Writes a dump only with --dbfilename, which is set when the node runs as redis-server. If the dump \
+             omits namespaces, it is written, and an error names them. Does not block other clients. A snapshot \
+             shortens the next start; writes are durable without it. Use `quorate backup` for a copy of the data.",
         ),
         ServerCommand::Save,
     ),
@@ -299,8 +299,8 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "shutdown", -1, "1.0.0", "Stop this node gracefully.").with(&[NoMulti, Property::AllDatabases]).differs(
-            "Acts like SIGTERM, and NOW skips --shutdown-delay. Only SAVE takes snapshots first; NOSAVE loses no \
-             writes. ABORT always fails, because a shutdown cannot be cancelled.",
+            "Acts like SIGTERM, and NOW skips --shutdown-delay. Only SAVE takes snapshots first, and fails if it \
+             cannot save everything. NOSAVE writes no dump, but loses no writes. ABORT always fails, because a shutdown cannot be cancelled.",
         ),
         ServerCommand::Shutdown,
     ),

@@ -133,7 +133,7 @@ pub(super) const CONFIG: &[Spec] = &[
     Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
     server_spec("server", "config|set", -4, "2.0.0", "Change settings.").with(&[Property::WritesMetaGroup, Property::AllDatabases]).differs(
-        "acl-pubsub-default, acllog-max-len, latency-monitor-threshold, slowlog-log-slower-than, slowlog-max-len and \
+        "acl-pubsub-default, acllog-max-len, latency-monitor-threshold, save, slowlog-log-slower-than, slowlog-max-len and \
          tracking-table-max-keys change on this node until it restarts. \
          maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass change \
          in the whole cluster, and persist. A namespace's own setting overrides them. A memory limit of 0 selects \

@@ -1,9 +1,9 @@
 //! `CONFIG`: settings under their Redis names.
 //!
-//! The settings of the slow log and the ACL log, `acl-pubsub-default`, the latency threshold and the size of
-//! the tracking table can be changed at runtime, for this node only. The limits on memory and connections,
-//! the eviction policy, keyspace events and the password change for the whole cluster, and persist. All other
-//! settings are read-only and come from startup options.
+//! The settings of the slow log and the ACL log, `acl-pubsub-default`, the latency threshold, the save points
+//! and the size of the tracking table can be changed at runtime, for this node only. The limits on memory and
+//! connections, the eviction policy, keyspace events and the password change for the whole cluster, and
+//! persist. All other settings are read-only and come from startup options.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_config::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENTS, MEMORY_MAX};
+use quorate_config::saves::SavePoints;
 use quorate_node::errors::partly_applied;
 use quorate_telemetry::limits::SLOW_KEPT_MAX;
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ const HELP: &[&str] = &[
     "GET <pattern> [<pattern> ...]",
     "    Return the settings that match the patterns.",
     "SET <name> <value> [<name> <value> ...]",
-    "    Changes latency-monitor-threshold, slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
+    "    Changes latency-monitor-threshold, save, slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
     "    Changes maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass in the whole cluster.",
     "RESETSTAT",
     "    Reset the statistics of INFO. The counters of /metrics are not affected.",
@@ -47,6 +48,7 @@ const SPIKE_THRESHOLD: &str = "latency-monitor-threshold";
 const MAX_BYTES: &str = "maxmemory";
 const CLIENTS_MAX: &str = "maxclients";
 const CLIENT_BYTES_MAX: &str = "maxmemory-clients";
+const SAVE: &str = "save";
 const TRACKED_MAX: &str = "tracking-table-max-keys";
 
 pub(super) async fn run(call: &mut Call<'_>) -> Value {
@@ -109,7 +111,14 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("proto-max-bulk-len", config.value_max.to_string()),
         // The password cannot be shown, because only its hash is stored.
         (REQUIREPASS, text(if has_password { REDACTED } else { "" })),
-        ("save", String::new()),
+        (
+            SAVE,
+            if follows_save_points(call) {
+                call.node.storage().save_points().to_string()
+            } else {
+                String::new()
+            },
+        ),
         (SLOWER_THAN, slower_than_us),
         (SLOWLOG_MAX_LEN, slow.max_len().to_string()),
         ("tcp-keepalive", config.tcp_keepalive.to_string()),
@@ -124,6 +133,11 @@ fn table(call: &Call<'_>) -> SettingTable {
         table.extend([("dbfilename", name.display().to_string()), ("dir", dir.display().to_string())]);
     }
     table
+}
+
+fn follows_save_points(call: &Call<'_>) -> bool {
+    call.shared.config.dbfilename.is_some()
+        && call.node.metadata_store().get().is_none_or(|metadata| metadata.nodes.len() == 1)
 }
 
 fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
@@ -162,6 +176,7 @@ enum SettingChange {
     AllChannels(bool),
     Password(Bytes),
     SpikeThresholdMs(u64),
+    SavePoints(SavePoints),
     /// A setting of the whole cluster, under Quorate's name for it, and its new value. With `None`, each
     /// node uses the value that it was started with.
     Cluster(&'static str, Option<String>),
@@ -170,6 +185,13 @@ enum SettingChange {
 /// Applies all changes, or none if one is invalid.
 async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
     let changes = parse_changes(&table(call), pairs)?;
+    let schedules_dumps =
+        |change: &SettingChange| matches!(change, SettingChange::SavePoints(points) if !points.is_empty());
+    if changes.iter().any(schedules_dumps) && !follows_save_points(call) {
+        let reason = "only a single node with --dbfilename has save points; use `quorate backup schedule`";
+        return Err(set_error(SAVE, reason));
+    }
+
     set_replicated(call, &changes).await?;
     let slow = call.node.slow_log();
     for change in changes {
@@ -180,6 +202,7 @@ async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
             SettingChange::SpikeThresholdMs(ms) => call.shared.latency_spikes.set_threshold_ms(ms),
             SettingChange::AclLogMaxLen(max_len) => call.node.authenticator().log().set_max_len(max_len),
             SettingChange::AllChannels(has_all) => call.node.authenticator().set_all_channels(has_all),
+            SettingChange::SavePoints(points) => call.node.storage().set_save_points(points),
             SettingChange::Cluster(..) | SettingChange::Password(_) => {}
         }
     }
@@ -269,6 +292,9 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
             }
             REQUIREPASS => SettingChange::Password(value.clone()),
             SPIKE_THRESHOLD => SettingChange::SpikeThresholdMs(in_range(0, i64::MAX)?.cast_unsigned()),
+            SAVE => SettingChange::SavePoints(
+                text.parse().map_err(|_| set_error(name, "Invalid save parameters"))?,
+            ),
             MAX_BYTES => SettingChange::Cluster(MEMORY_MAX, memory()?),
             CLIENT_BYTES_MAX => SettingChange::Cluster("client-memory-max", memory()?),
             CLIENTS_MAX => {

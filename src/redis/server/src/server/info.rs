@@ -183,8 +183,8 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 /// Returns the section `Persistence`. `loading` is 1 whenever `PING` would fail with `LOADING`. The `rdb`
-/// fields describe snapshots, and the `aof` fields describe the Raft log, which has every write. An I/O
-/// error stops the node, so a full disk is the only failure of the log that it can report.
+/// fields describe the dump, or else snapshots, and the `aof` fields describe the Raft log, which has every
+/// write. An I/O error stops the node, so a full disk is the only failure of the log that it can report.
 fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
     let saves = call.node.storage().save_status();
     let status = |has_failed| if has_failed { "err" } else { "ok" };

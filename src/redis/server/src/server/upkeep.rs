@@ -4,29 +4,23 @@
 use bytes::Bytes;
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::protocol::Value;
-use quorate_node::storage::{SaveError, StopRequest};
+use quorate_config::saves::ShutdownSave;
+use quorate_node::storage::{SaveContent, SaveError, StopRequest};
 
 use super::{Call, help, subcommand_error};
 use crate::blocking::{Awaited, BlockedCommand};
-use crate::limits::SAVE_POLL;
 use crate::reply::quoted;
 
 pub(super) async fn save(call: &Call<'_>) -> Value {
-    save_now(call).await.map_or_else(Value::err, |()| Value::OK)
+    let saved = async { call.node.storage().start_save(content(call))?.await };
+    saved.await.map_or_else(Value::err, |()| Value::OK)
 }
 
-async fn save_now(call: &Call<'_>) -> Result<(), SaveError> {
-    start_save(call)?.await
-}
-
-/// Starts a save, which takes snapshots and then writes a dump file if `--dbfilename` is set. The save
-/// continues if the returned future is dropped.
-fn start_save(call: &Call<'_>) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
+/// Returns what a client's save writes: the snapshots, and then a dump file if `--dbfilename` is set.
+fn content(call: &Call<'_>) -> SaveContent {
     let config = &call.shared.config;
     let dump = call.shared.dump_writer.get().zip(config.dbfilename.as_ref());
-    call.node
-        .storage()
-        .start_save(dump.map(|(write, name)| write(call.node.clone(), config.data_dir.join(name))))
+    SaveContent::Snapshots(dump.map(|(write, name)| write(call.node.clone(), config.data_dir.join(name))))
 }
 
 /// `BGSAVE [SCHEDULE]`. In Redis, the option defers the save until the log has been rewritten. Here nothing
@@ -37,7 +31,10 @@ pub(super) fn bgsave(call: &Call<'_>) -> Value {
         [option] if is_keyword(option, "schedule") => {}
         _ => return syntax_error(),
     }
-    start_save(call).map_or_else(Value::err, |_| Value::Simple("Background saving started"))
+    call.node
+        .storage()
+        .start_save(content(call))
+        .map_or_else(Value::err, |_| Value::Simple("Background saving started"))
 }
 
 pub(super) fn lastsave(call: &Call<'_>) -> Value {
@@ -68,12 +65,25 @@ pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
         }));
     }
 
-    if save && let Err(error) = save_after_others(call).await {
+    if save && let Err(error) = storage.save_after_others(|| content(call)).await {
         tracing::error!(%error, force, "SHUTDOWN SAVE could not save");
-        if !force {
-            return Err(Value::err("Errors trying to SHUTDOWN. Check logs."));
+        match error {
+            _ if force => {}
+            SaveError::Incomplete(_) => {
+                return Err(Value::err(format_args!(
+                    "Errors trying to SHUTDOWN: {error}. FORCE stops the node anyway"
+                )));
+            }
+            _ => return Err(Value::err("Errors trying to SHUTDOWN. Check logs.")),
         }
     }
+
+    // Other clients can write until the node stops, so the save above may have to be repeated then.
+    storage.set_shutdown_save(match (save, no_save) {
+        (true, _) => ShutdownSave::Save,
+        (_, true) => ShutdownSave::NoSave,
+        _ => ShutdownSave::Default,
+    });
 
     tracing::info!(addr = %call.session.client.addr, "a Redis client has requested a shutdown");
     storage.request_stop(if now { StopRequest::WithoutDelay } else { StopRequest::Graceful });
@@ -87,17 +97,6 @@ fn parse_shutdown_options(arguments: &[Bytes]) -> Result<[bool; 5], Value> {
         return Err(syntax_error());
     }
     Ok(OPTIONS.map(|option| arguments.iter().any(|argument| is_keyword(argument, option))))
-}
-
-/// Waits until no other save is running, and then saves. The other save is not enough, because it may not
-/// include the latest writes.
-async fn save_after_others(call: &Call<'_>) -> Result<(), SaveError> {
-    loop {
-        match save_now(call).await {
-            Err(SaveError::InProgress) => tokio::time::sleep(SAVE_POLL).await,
-            result => return result,
-        }
-    }
 }
 
 pub(super) fn module(call: &Call<'_>) -> Value {

@@ -1,4 +1,4 @@
-//! Writes the RDB dump for `SAVE` and `BGSAVE`. The node takes a backup of its own cluster, and encodes it
+//! Writes the RDB dump of a save. The node takes a backup of its own cluster, and encodes it
 //! as `quorate export --rdb` does.
 
 use std::fs::{self, File};
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::rdb::RdbServer;
 use super::{Encoder, Export, ExportArgs};
+use crate::limits::DUMP_UNSYNCED_BYTES_MAX;
 use crate::program_name;
 
 /// Replaces the dump at `path`, in the oldest format that can hold the data. It tries the format of Redis
@@ -31,7 +32,8 @@ pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
             written = write(&node, &unfinished, server).await;
         }
         let finish = move || {
-            let replaced = written.and_then(|()| node.storage().replace_dump(&unfinished, &path));
+            let replaced =
+                written.and_then(|omitted| node.storage().replace_dump(&unfinished, &path).map(|()| omitted));
             replaced.map_err(|error| {
                 // The file does not exist if creating it has failed.
                 let _ = fs::remove_file(&unfinished);
@@ -42,7 +44,8 @@ pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
     })
 }
 
-async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Result<()> {
+/// Writes a new file, and returns the namespaces that it omits.
+async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Result<Vec<String>> {
     let args = ExportArgs { rdb: Some(path.to_owned()), rdb_for: server, ..ExportArgs::default() };
     let config = node.config();
     let path = path.to_owned();
@@ -50,6 +53,7 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
     let mut dump = UnfinishedDump {
         export: Export::new(args, Counter::default()),
         file,
+        unsynced_bytes: 0,
         data_dir: config.data_dir.clone(),
         // Keep the space that the node must not use on a tmpfs, plus enough for it to accept writes and for
         // its log to grow.
@@ -59,10 +63,11 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
     let mut backup = node.backups().start(None, Instant::now() + node.request_timeout()).await?;
     loop {
         let frame = backup.next().await.context("the backup has no end")?;
-        let (same, is_complete) =
-            blocking::run(move || dump.append(&frame).map(|done| (dump, done))).await??;
-        if is_complete {
-            return Ok(());
+        let (same, omitted) =
+            blocking::run(move || dump.append(&frame).map(|omitted| (dump, omitted))).await??;
+        node.storage().count_dump_progress();
+        if let Some(omitted) = omitted {
+            return Ok(omitted);
         }
         dump = same;
     }
@@ -71,32 +76,39 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
 struct UnfinishedDump {
     export: Export,
     file: File,
+    unsynced_bytes: usize,
     data_dir: PathBuf,
     /// The disk space that must stay free, because the node would otherwise refuse writes.
     kept_free_bytes: u64,
 }
 
 impl UnfinishedDump {
-    /// Writes a frame of the backup. Returns whether that was the last one, in which case the file is
-    /// durable.
-    fn append(&mut self, frame: &[u8]) -> anyhow::Result<bool> {
+    /// Writes a frame of the backup. After the last one, the file is durable, and the result has the omitted
+    /// namespaces.
+    fn append(&mut self, frame: &[u8]) -> anyhow::Result<Option<Vec<String>>> {
         let mut out = Vec::new();
         let pushed = self.export.push(frame, &mut out);
         if matches!(&self.export.encoder, Some(Encoder::Rdb(rdb)) if rdb.needs_field_ttls) {
             bail!(FieldTtlUnsupported);
         }
-        let warnings = pushed.map_err(|failure| anyhow!(failure.message()))?;
+        let end = pushed.map_err(|failure| anyhow!(failure.message()))?;
         ensure!(
             free_bytes(&self.data_dir)? > self.kept_free_bytes + out.len() as u64,
             "it would leave less than the {} free bytes that writes need; enlarge the volume",
             self.kept_free_bytes
         );
         self.file.write_all(&out)?;
-        let Some(warnings) = warnings else { return Ok(false) };
-        for warning in warnings {
+
+        self.unsynced_bytes += out.len();
+        if end.is_some() || self.unsynced_bytes >= DUMP_UNSYNCED_BYTES_MAX {
+            self.file.sync_all()?;
+            self.unsynced_bytes = 0;
+        }
+
+        let Some(end) = end else { return Ok(None) };
+        for warning in end.warnings {
             tracing::warn!("{warning}");
         }
-        self.file.sync_all()?;
-        Ok(true)
+        Ok(Some(end.omitted))
     }
 }

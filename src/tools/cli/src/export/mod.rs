@@ -113,16 +113,25 @@ async fn export(
     let mut export = Export::new(args.clone(), progress.counter.clone());
     while let Some(chunk) = response.frame().await {
         let mut out = Vec::new();
-        let warnings = export.push(&chunk.map_err(broken)?.into_data().unwrap_or_default(), &mut out)?;
+        let end = export.push(&chunk.map_err(broken)?.into_data().unwrap_or_default(), &mut out)?;
         write(&mut session.output, &out)?;
-        if warnings.is_some() || session.output.closed {
-            for warning in warnings.iter().flatten() {
+        if end.is_some() || session.output.closed {
+            for warning in end.iter().flat_map(|end| &end.warnings) {
                 warn(warning);
             }
             return Ok(());
         }
     }
     Err(broken("the cluster ended the connection"))
+}
+
+/// What the user must know about a complete export.
+#[derive(Default)]
+struct ExportEnd {
+    /// What a server needs in order to have all keys.
+    warnings: Vec<String>,
+    /// The namespaces that have data, but no place in a dump of all databases.
+    omitted: Vec<String>,
 }
 
 /// Turns a backup stream into the bytes of an export.
@@ -142,8 +151,8 @@ impl Export {
         Self { args, scanned, reader: BackupReader::default(), pages: PageReader::default(), encoder: None }
     }
 
-    /// Encodes the next bytes of the stream. At its end, returns the warnings for the user.
-    fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> Result<Option<Vec<String>>, Failure> {
+    /// Encodes the next bytes of the stream. Returns `None` until its end.
+    fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> Result<Option<ExportEnd>, Failure> {
         self.reader.push(chunk);
 
         while let Some(frame) = self.reader.next_frame().map_err(broken)? {
@@ -168,7 +177,7 @@ impl Export {
                     self.pages.finish().map_err(broken)?;
                     return Ok(Some(match self.encoder.take() {
                         Some(Encoder::Rdb(rdb)) => rdb.finish(out),
-                        _ => Vec::new(),
+                        _ => ExportEnd::default(),
                     }));
                 }
                 BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),

@@ -12,8 +12,9 @@ use quorate_state::command::Content;
 use quorate_state::map::Entry;
 use quorate_state::rdb::{RdbFormat, RdbKey, RdbValue, RdbWriter};
 
+use super::ExportEnd;
 use crate::redis_commands::shown_key;
-use crate::redis_databases::{DatabaseSelection, left_out_warning};
+use crate::redis_databases::{DatabaseSelection, is_left_out, left_out_warning};
 
 /// The default of Redis's setting `databases`.
 const REDIS_DATABASES_DEFAULT: u32 = 16;
@@ -40,7 +41,8 @@ pub(super) struct RdbExport {
     names: BTreeMap<NamespaceId, String>,
     /// When the backup was taken. Hash fields that had expired by then are left out.
     taken_ms: UnixTime,
-    /// The namespaces in which the backup had keys, whether they are selected or not.
+    /// The namespaces in which the backup had keys, whether they are selected or not, and the named ones with
+    /// function libraries.
     seen: BTreeSet<NamespaceId>,
     /// Whether a key has failed because the format has no field TTLs.
     pub(super) needs_field_ttls: bool,
@@ -69,12 +71,13 @@ impl RdbExport {
             writer.put_library(out, &BASE64.decode(&library.code).map_err(Failure::invalid_response)?);
         }
         let names = head.namespaces.iter().map(|(id, saved)| (*id, saved.name.clone())).collect();
+        let owners = head.libraries.iter().map(|library| library.namespace);
         Ok(Self {
             writer,
             selection,
             names,
             taken_ms: head.taken_ms,
-            seen: BTreeSet::new(),
+            seen: owners.filter(|id| *id >= NUMBERED_NAMESPACES).collect(),
             needs_field_ttls: false,
         })
     }
@@ -102,12 +105,14 @@ impl RdbExport {
         })
     }
 
-    /// Writes the end of the file. Returns warnings about what a server needs in order to have all keys.
-    pub(super) fn finish(self, out: &mut Vec<u8>) -> Vec<String> {
+    /// Writes the end of the file.
+    pub(super) fn finish(self, out: &mut Vec<u8>) -> ExportEnd {
         self.writer.finish(out);
-        let mut warnings = Vec::new();
+
+        let (mut warnings, mut omitted) = (Vec::new(), Vec::new());
         for (id, name) in self.names.iter().filter(|(id, _)| self.seen.contains(id)) {
             warnings.extend(left_out_warning(self.selection, *id, name));
+            omitted.extend(is_left_out(self.selection, *id, name).then(|| name.clone()));
         }
         let last = self.seen.iter().filter_map(|id| self.selection.database_of(*id)).max();
         if let Some(last) = last.filter(|last| *last >= REDIS_DATABASES_DEFAULT) {
@@ -116,6 +121,6 @@ impl RdbExport {
                 last + 1
             ));
         }
-        warnings
+        ExportEnd { warnings, omitted }
     }
 }

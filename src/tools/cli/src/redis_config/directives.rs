@@ -109,6 +109,11 @@ pub(super) const DIRECTIVES: &[Row] = &[
     ),
     combined("dir", "`data-dir`, and the directory of relative paths"),
     combined("dbfilename appendonly appenddirname appendfilename", "`import-files` and `dbfilename`"),
+    combined("save", "`save`"),
+    combined(
+        "shutdown-on-sigint shutdown-on-sigterm",
+        "The setting of the same name. Only the options `save` and `nosave` have an effect",
+    ),
     combined("include", "The directives in the included files"),
     mapped("maxmemory", "memory-max", unless_zero),
     mapped("maxmemory-policy", "maxmemory-policy", keyword),
@@ -213,16 +218,6 @@ pub(super) const DIRECTIVES: &[Row] = &[
          rdma-bind rdma-completion-vector rdma-rx-size debug-context enable-debug-assert key-load-delay \
          rdb-key-save-delay req-res-logfile use-exit-on-panic watchdog-period",
         "it configures a feature or a debugging aid that Quorate does not have",
-    ),
-    ignored(
-        "save",
-        &[""],
-        "the schedule writes no dump. Every write is durable without one; send BGSAVE before you copy the dump",
-    ),
-    ignored(
-        "shutdown-on-sigint shutdown-on-sigterm",
-        &["default", "nosave"],
-        "a signal writes no dump; send SHUTDOWN SAVE",
     ),
     ignored(
         "min-replicas-to-write min-slaves-to-write",

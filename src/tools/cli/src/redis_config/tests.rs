@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_config::Config;
 use quorate_config::namespace::EvictionPolicy;
+use quorate_config::saves::ShutdownSave;
 use quorate_config::validation::problems;
 
 use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
@@ -134,12 +135,33 @@ fn errors_name_every_directive_and_its_alternative_but_no_password() {
 }
 
 #[test]
+fn save_points_accumulate_until_an_empty_directive() {
+    for (file, flags, expected) in [
+        ("", "", "3600 1 300 100 60 10000"),
+        ("save 900 1\nsave 300 10", "--save|60 1", "900 1 300 10 60 1"),
+        ("save 900 1\nsave \"\"\nsave 5 0", "", "5 0"),
+        ("save 900 1", "--save||--timeout|0", ""),
+        ("", "--save", ""),
+    ] {
+        assert_eq!(config(file, flags).save.to_string(), expected, "{file} {flags}");
+    }
+    assert!(error("save 900\nsave 1", "").contains("pairs of seconds"));
+
+    let signals = config("shutdown-on-sigint NOSAVE now\nshutdown-on-sigterm force", "");
+    assert_eq!(
+        (signals.shutdown_on_sigint, signals.shutdown_on_sigterm),
+        (ShutdownSave::NoSave, ShutdownSave::Default)
+    );
+    assert!(error("shutdown-on-sigterm save nosave", "").contains("one of save and nosave"));
+}
+
+#[test]
 fn directive_whose_effect_is_missing_warns_or_stops_the_start_unless_it_is_replaced() {
     let warnings = |file, flags| translate(file, flags).unwrap().warnings;
-    let [save] = &warnings("save 900 1\nsave 60 1", "")[..] else { panic!("expected one warning") };
-    assert!(save.contains("writes no dump"), "{save}");
+    let [pidfile] = &warnings("pidfile a\npidfile b", "")[..] else { panic!("expected one warning") };
+    assert!(pidfile.contains("no such file is written"), "{pidfile}");
     assert_eq!(warnings("pidfile a\nlogfile b\nmin-replicas-to-write 1", "").len(), 3);
-    assert_eq!(warnings("save 60 1\ndaemonize yes\nlogfile \"\"", "--save||--daemonize|no"), [""; 0]);
+    assert_eq!(warnings("pidfile a\ndaemonize yes\nlogfile \"\"", "--pidfile||--daemonize|no"), [""; 0]);
     assert!(error("daemonize yes", "").contains("--daemonize no"));
 }
 

@@ -1,6 +1,6 @@
 //! Translates the directives of Redis into Quorate's settings. As in Redis, the last directive of a name
-//! wins, except that `user` and `rename-command` accumulate, and a relative `dir` continues the previous
-//! one.
+//! wins, except that `user`, `rename-command` and `save` accumulate, and a relative `dir` continues the
+//! previous one.
 //!
 //! `apply` handles each directive according to the table in `directives.rs`. The settings that depend on
 //! several directives, such as the listen address, are then derived by one rule each.
@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail};
 use quorate_config::load::{Origin, RawSetting};
+use quorate_config::saves::SavePoints;
 use quorate_config::settings::SETTINGS;
 use quorate_config::spelling::closest;
 
@@ -61,6 +62,7 @@ pub(super) fn translate(directives: &[Directive]) -> anyhow::Result<Translation>
         Translator::address,
         Translator::paths,
         Translator::import_files,
+        Translator::saves,
         Translator::users,
         Translator::disabled_commands,
     ];
@@ -85,8 +87,14 @@ impl<'a> Translator<'a> {
                 self.set(setting, convert(value)?, Some(directive));
             }
             Outcome::Mapped(Mapping::Combined(_)) => {
-                let takes_list = ["bind", "rename-command", "user"].contains(&directive.name.as_str());
-                if directive.arguments.is_empty() || directive.arguments.len() > 1 && !takes_list {
+                let is_valid_count = match directive.name.as_str() {
+                    "save" => true,
+                    "bind" | "rename-command" | "user" | "shutdown-on-sigint" | "shutdown-on-sigterm" => {
+                        !directive.arguments.is_empty()
+                    }
+                    _ => directive.arguments.len() == 1,
+                };
+                if !is_valid_count {
                     return Err(wrong_count(directive));
                 }
             }
@@ -286,6 +294,42 @@ impl<'a> Translator<'a> {
         let directive = names.into_iter().chain(["appendonly"]).find_map(|name| self.last(name));
         self.set("import-files", Some(files), directive);
         self.set("dbfilename", Some(dump.to_owned()), self.last("dbfilename"));
+        Ok(())
+    }
+
+    /// Selects when the dump is written. As in Redis, each `save` adds its points to those of the earlier
+    /// ones, and an empty one removes them.
+    fn saves(&mut self) -> anyhow::Result<()> {
+        let mut points = Vec::new();
+        for directive in self.all("save") {
+            let text = directive.arguments.join(" ");
+            match text.parse::<SavePoints>().map_err(|error| anyhow!("{}: {error}", directive.describe()))? {
+                own if own.is_empty() => points.clear(),
+                own => points.push(own.to_string()),
+            }
+        }
+        if let Some(last) = self.last("save") {
+            self.set(
+                "save",
+                Some(if points.is_empty() { "none".to_owned() } else { points.join(" ") }),
+                Some(last),
+            );
+        }
+
+        for name in ["shutdown-on-sigint", "shutdown-on-sigterm"] {
+            let Some(directive) = self.last(name) else { continue };
+            let text = directive.arguments.join(" ").to_ascii_lowercase();
+            let mut options: Vec<&str> = text.split_whitespace().collect();
+
+            // The other options of Redis and Valkey concern replicas, or a save that blocks the shutdown.
+            options.retain(|option| !["default", "now", "force", "safe", "failover"].contains(option));
+            let choice = match options[..] {
+                [] => "default",
+                [option @ ("save" | "nosave")] => option,
+                _ => return Err(self.problem(name, "expected default, or one of save and nosave")),
+            };
+            self.set(name, Some(choice.to_owned()), Some(directive));
+        }
         Ok(())
     }
 

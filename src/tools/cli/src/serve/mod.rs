@@ -158,8 +158,11 @@ async fn serve(mut settings: Settings, security: Security) -> anyhow::Result<()>
     let notification = tokio::spawn(service_manager::notify_when_started(node.clone()));
 
     let cause = tokio::select! {
-        () = signals.next() => {
+        kind = signals.next_kind() => {
             info!(within_ms = settings.drain_timeout, "stopping; a second signal ends the process at once");
+            let Config { shutdown_on_sigint, shutdown_on_sigterm, .. } = *node.config();
+            let is_sigint = kind == SignalKind::interrupt();
+            node.storage().set_shutdown_save(if is_sigint { shutdown_on_sigint } else { shutdown_on_sigterm });
             StopCause::Requested
         }
         cause = server.stop_cause(&node) => cause,
