@@ -249,6 +249,7 @@ async fn value_that_exceeds_the_share_of_a_quota_is_refused_and_evicts_nothing()
             (format!("HSET big field {value}"), "-OOM"),
             (format!("SETRANGE big {bytes} x"), "-OOM"),
             (format!("SETBIT big {} 1", 8 * bytes), "-OOM"),
+            (format!("BITFIELD big SET u8 0 1 SET u8 {} 1", 8 * bytes), "-OOM"),
             (format!("APPEND big {half}"), ":"),
             (format!("APPEND big {half}"), "-OOM"),
         ];

@@ -52,6 +52,9 @@ impl TtlMap {
                 (&edit.key, &edit.key, Some(edit.offset))
             }
             Command::SetBit(edit) => (&edit.key, &edit.key, Some(edit.offset / 8)),
+            Command::EditBitFields(edit) => {
+                (&edit.key, &edit.key, edit.ops.iter().map(|op| op.needed_len() as u64).max())
+            }
             _ if command.growth() != Growth::Data || command.nested().next().is_some() => return None,
             _ if command.overwritten_key().is_some() => return None,
             _ => command.written_keys().last().map(|key| (key, key, None))?,
