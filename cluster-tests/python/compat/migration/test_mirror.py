@@ -68,7 +68,7 @@ class Pair:
     @contextlib.contextmanager
     def mirroring(self, *flags, url=None, status=0):
         """Runs a mirror until the end of the block, when it gets a signal. Only its exit shows that it has caught up."""
-        with tempfile.NamedTemporaryFile() as log:
+        with tempfile.NamedTemporaryFile(dir=self.server.log.parent, delete=False) as log:
             mirror = Mirror(subprocess.Popen([*self.cli, *self.mirror, url or self.url, *flags], stderr=log), log)
             try:
                 mirror.wait_for("Mirroring to")
@@ -276,6 +276,22 @@ def test_refused_writes_are_not_reported_as_caught_up(pair):
     pair.assert_equal_contents()
 
 
+def test_an_eviction_is_an_error(pair: Pair) -> None:
+    target = pair.target()
+    target.execute_command("CONFIG", "SET", "maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
+    with pair.mirroring(status=6) as mirror:
+        mirror.wait_for("Caught up")
+        pair.source().execute_command("MSET", *[part for key in range(600) for part in (key, "x" * 10_000)])
+    assert "has evicted" in mirror.printed() and target.dbsize() < 600
+
+    # Neither earlier evictions nor a reset of their count concern the next mirror.
+    target.execute_command("CONFIG", "SET", "maxmemory", 0)
+    with pair.mirroring("--replace") as mirror:
+        mirror.wait_for("Caught up")
+        target.execute_command("CONFIG", "RESETSTAT")
+    assert target.dbsize() == 600
+
+
 def test_a_missing_database_is_an_error(pair):
     pair.source(16).execute_command("SET", "key", 1)
     assert "set `databases` to at least 17" in pair.run(*pair.mirror, pair.url, status=1)
@@ -284,7 +300,7 @@ def test_a_missing_database_is_an_error(pair):
 
 def test_an_acl_user_needs_only_the_documented_commands(pair):
     rules = (
-        "~* +info +ping +select +scan +set +del +restore +pexpireat +rpush +sadd +zadd +hset "
+        "~* +info +select +scan +set +del +restore +pexpireat +rpush +sadd +zadd +hset "
         "+function|dump +function|restore +client|id +client|kill"
     ).split() + ["+hpexpireat"] * pair.has_field_ttls()
     pair.target().execute_command("ACL", "SETUSER", "mirror", "on", ">s3cret@/", *rules)

@@ -13,7 +13,7 @@
 //!    feed alone does not.
 //! 2. The function libraries are copied.
 //! 3. Every mirror has delivered the changes that were applied before the end of step 1.
-//! 4. The Redis process that acknowledged those changes is still running.
+//! 4. The Redis process that acknowledged those changes is still running, and has evicted no key.
 
 mod database;
 mod server;
@@ -32,6 +32,7 @@ use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::signals::Signals;
+use quorate_cli_io::text_format::plural;
 use quorate_client::{ApiRequest, Client};
 use quorate_mirror::{Mirror, MirrorError, MirrorErrorScope, MirrorStats};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
@@ -67,6 +68,8 @@ struct DatabaseMirrors {
     server: Arc<RedisServer>,
     stats: BTreeMap<NamespaceId, Arc<MirrorStats>>,
     tasks: JoinSet<Result<(), RedisError>>,
+    /// The server's count of evicted keys at the last barrier, or before the first write.
+    evicted_keys: u64,
 }
 
 /// A point in time that the mirrors have to pass.
@@ -160,8 +163,7 @@ impl RedisMirror {
     }
 
     async fn mirror_to(&self, server: RedisServer) -> Result<(), RedisError> {
-        let mut mirrors =
-            DatabaseMirrors { server: Arc::new(server), stats: BTreeMap::new(), tasks: JoinSet::new() };
+        let mut mirrors = DatabaseMirrors::new(server);
         let mut pending: Option<Barrier> = None;
         let mut has_caught_up = false;
 
@@ -272,13 +274,25 @@ impl RedisMirror {
 }
 
 impl DatabaseMirrors {
-    async fn have_passed(&self, barrier: Barrier) -> Result<bool, RedisError> {
+    fn new(server: RedisServer) -> Self {
+        let evicted_keys = server.info.evicted_keys();
+        Self { server: Arc::new(server), stats: BTreeMap::new(), tasks: JoinSet::new(), evicted_keys }
+    }
+
+    async fn have_passed(&mut self, barrier: Barrier) -> Result<bool, RedisError> {
         if !self.stats.values().all(|stats| stats.has_mirrored_until(barrier.applied_ns)) {
             return Ok(false);
         }
-        // Send a `PING`, because mirrors without changes to send would not notice that the Redis has
-        // restarted.
-        Ok(unless_temporary(self.server.read(0, &[b"PING"]).await)?.is_some())
+
+        // This request also detects a restart, which mirrors without changes to send would not notice.
+        let Some(stats) = unless_temporary(self.server.stats().await)? else { return Ok(false) };
+
+        // The count falls after `CONFIG RESETSTAT`.
+        let before = std::mem::replace(&mut self.evicted_keys, stats.evicted_keys());
+        match self.evicted_keys.saturating_sub(before) {
+            0 => Ok(true),
+            keys => Err(RedisError::Failed(evicting(keys))),
+        }
     }
 
     /// Returns the error of a mirror that has stopped.
@@ -316,6 +330,12 @@ async fn libraries_of(server: &RedisServer) -> Result<BTreeSet<Bytes>, RedisErro
     };
     let libraries = load_libraries(&dump, usize::MAX, usize::MAX).map_err(Failure::invalid_response)?;
     Ok(libraries.into_iter().collect())
+}
+
+fn evicting(keys: u64) -> Failure {
+    let detail = format!("it has evicted {}, so it may lack acknowledged writes", plural(keys, "key"));
+    Failure::new(Exit::Unknown, "The Redis is full", detail)
+        .hint("raise its `maxmemory`, and run the mirror again with --replace")
 }
 
 fn source_failed(failure: Failure) -> RedisError {

@@ -147,6 +147,11 @@ impl ServerInfo {
         self.0.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
     }
 
+    /// Returns the number of keys that the server has evicted, or 0 if it does not report them.
+    pub(super) fn evicted_keys(&self) -> u64 {
+        self.field("evicted_keys").and_then(|keys| keys.parse().ok()).unwrap_or(0)
+    }
+
     pub(super) fn has_field_ttls(&self) -> bool {
         match self.version("valkey_version") {
             Some(version) => version >= VALKEY_WITH_FIELD_TTLS,
@@ -205,6 +210,12 @@ impl RedisServer {
     pub(super) async fn read(&self, database: u32, arguments: &[&[u8]]) -> Result<RedisReply, RedisError> {
         let mut replies = self.execute(database, &Pipeline::of(arguments), false).await?;
         Ok(replies.pop().unwrap_or(RedisReply::Nil))
+    }
+
+    /// Returns the server's current counters.
+    pub(super) async fn stats(&self) -> Result<ServerInfo, RedisError> {
+        let reply = self.read(0, &[b"INFO", b"stats"]).await?;
+        Ok(ServerInfo::parse(reply.text().unwrap_or_default()))
     }
 
     /// Executes commands, and fails if any of them does. The others may have taken effect.
