@@ -348,20 +348,59 @@ def test_the_cut_over_detects_differences(pair):
     printed = pair.run("--cut-over")
     undo = printed.split("to undo that, send it: ")[1].splitlines()[0]
     pair.source().execute_command(*undo.split())
-    pair.target().set("k", "written after the cut-over")
-    pair.source().set("k", "late")
+    assert pair.source().set("k", "late")
+
+
+@pytest.mark.parametrize("change", ["nothing", "redis-accepts-writes", "ledger-deleted", "cluster-emptied"])
+def test_an_import_after_the_cut_over_undoes_no_write(pair: Pair, change: str) -> None:
+    for key in ("changed", "deleted"):
+        pair.source().set(key, "old")
+    pair.run("--cut-over")
+    pair.target().set("changed", "new")
+    pair.target().delete("deleted")
+    if change == "redis-accepts-writes":
+        pair.source().config_set("min-replicas-to-write", 0)
+    elif change == "ledger-deleted":
+        pair.node.cli("namespace", "delete", "imports", "--yes")
+    elif change == "cluster-emptied":
+        pair.target().flushall()
+
+    for flags in ([], ["--dry-run"], ["--cut-over"], ["--cut-over", "--replace"]):
+        assert "already been cut over" in pair.run(*flags, status=4)
+        assert strings(pair.target()) == ({} if change == "cluster-emptied" else {"changed": "new"})
+
+
+def test_another_migration_needs_empty_databases(pair: Pair) -> None:
+    pair.source().set("kept", 1)
+    pair.source(1).set("deleted", 1)
+    pair.run("--cut-over")
+    pair.source().config_set("min-replicas-to-write", 0)
+    pair.source(1).delete("deleted")
+    pair.target().flushdb()
+    assert "namespace 1 has keys" in pair.run("--cut-over", "--replace", status=4)
+
+    pair.target(1).flushdb()
     pair.run()
-    assert pair.target().get("k") == "written after the cut-over"
+    assert "Verified 1 key " in pair.run("--cut-over")
+    assert (strings(pair.target()), strings(pair.target(1))) == ({"kept": "1"}, {})
 
 
-def test_a_repeated_cut_over_keeps_newer_writes_and_warns(pair):
-    pair.source().set("k", "old")
-    undo = pair.run("--cut-over").split("to undo that, send it: ")[1].splitlines()[0]
-    pair.target().set("k", "written after the cut-over")
-    printed = pair.run("--cut-over", status=4)
-    pair.source().execute_command(*undo.split())
-    assert "--replace would destroy their writes" in printed
-    assert pair.target().get("k") == "written after the cut-over"
+def test_an_unfinished_cut_over_continues(pair: Pair) -> None:
+    for database in (0, 1):
+        pair.source(database).set("key", database)
+    pair.run(url=f"{pair.url}/0")
+    # A cut-over that is killed leaves this setting.
+    pair.source().config_set("min-replicas-to-write", 1_000_000)
+    for database in (0, 1):
+        assert "Verified 1 key " in pair.run("--cut-over", url=f"{pair.url}/{database}")
+    pair.run("--cut-over", "--replace", status=4)
+
+
+def test_an_import_without_a_cut_over_needs_no_config(pair: Pair) -> None:
+    pair.source().set("key", 1)
+    pair.source().acl_setuser("plain", enabled=True, passwords=["+secret"], keys=["*"], commands=["+@all", "-config"])
+    pair.run(url=pair.url.replace("//", "//plain:secret@"))
+    assert strings(pair.target()) == {"key": "1"}
 
 
 def test_the_cut_over_accepts_every_type(pair):

@@ -7,7 +7,7 @@
 //!
 //! The *ledger* is the stored record of the keys that the import has written, by a hash of their names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -38,8 +38,8 @@ use crate::limits::{
 };
 
 /// A `min-replicas-to-write` value so high that the source Redis refuses all writes.
-const REPLICAS_NEVER: &str = "1000000";
-const MIN_REPLICAS: &str = "min-slaves-to-write";
+pub(crate) const REPLICAS_NEVER: &str = "1000000";
+pub(crate) const MIN_REPLICAS: &str = "min-slaves-to-write";
 const MAX_LAG: &str = "min-slaves-max-lag";
 /// This many changed keys can be imported in under a second. Once the backlog is this small, the cut-over
 /// stops writes at the source.
@@ -154,7 +154,12 @@ impl RunningImport<'_, '_> {
         self.set(MIN_REPLICAS, REPLICAS_NEVER).await?;
         self.catch_up(feed).await?;
 
-        let differences = self.verify(report).await?;
+        let source_counts = self.source.key_counts().await?;
+        let mut namespaces = self.imported_namespaces();
+        namespaces
+            .extend(source_counts.keys().filter_map(|database| self.source.mapping.namespace_of(*database)));
+
+        let differences = self.verify(&namespaces, &source_counts, report).await?;
         if let Some(first) = differences.first() {
             for difference in differences.iter().take(IMPORT_REPORTED_KEYS_MAX) {
                 warn_labelled(&format!("differs: {difference}"));
@@ -171,9 +176,8 @@ impl RunningImport<'_, '_> {
         }
 
         // Clients write to this cluster from now on. Running the import again must not overwrite those
-        // writes, so remove the keys from the ledger, which lists the keys that the import may overwrite.
-        let namespaces = self.imported_namespaces();
-        self.ledger.release(&namespaces).await
+        // writes, so record the cut-over in place of the keys that the import may overwrite.
+        self.ledger.record_cut_over(namespaces).await
     }
 
     async fn setting(&mut self, name: &str) -> Result<String, Failure> {
@@ -195,17 +199,20 @@ impl RunningImport<'_, '_> {
         self.source.session.request(&["CONFIG", "SET", name, value]).await.map(drop)
     }
 
-    /// Compares source and target, and returns the first differences.
-    async fn verify(&mut self, report: &mut CutOverReport) -> Result<BTreeSet<String>, Failure> {
-        let source_counts = self.source.key_counts().await?;
+    /// Compares source and target, and returns the first differences. `source_counts` has the number of keys in
+    /// each database of the source.
+    async fn verify(
+        &mut self,
+        namespaces: &BTreeSet<String>,
+        source_counts: &BTreeMap<u32, u64>,
+        report: &mut CutOverReport,
+    ) -> Result<BTreeSet<String>, Failure> {
         let views = self.importer.target.namespaces().await?;
         let mapping = self.source.mapping.clone();
-        let mut namespaces = self.imported_namespaces();
-        namespaces.extend(source_counts.keys().filter_map(|database| mapping.namespace_of(*database)));
         let mut differences: BTreeSet<String> = self.library_conflicts.iter().cloned().collect();
-        for namespace in &namespaces {
+        for namespace in namespaces {
             let mut source_keys = 0;
-            for (database, keys) in &source_counts {
+            for (database, keys) in source_counts {
                 if mapping.namespace_of(*database).as_ref() == Some(namespace) {
                     source_keys += keys;
                 }

@@ -1,5 +1,5 @@
-//! The *ledger* of an import from a running Redis: the record of the keys that the import has written, and
-//! of its replication offset.
+//! The *ledger* of an import from a running Redis: the record of the keys that the import has written, of
+//! its replication offset, and of its cut-over.
 //!
 //! The import overwrites and deletes only the keys in its ledger, so the cluster's own keys are safe from a
 //! `FLUSHDB`, a full resync or a key of the same name at the source. A key is recorded before it is written
@@ -49,6 +49,9 @@ struct LedgerHead {
     database: Option<u32>,
     /// The names of the function libraries that the import has written.
     libraries: BTreeSet<String>,
+    /// The namespaces whose cut-over has succeeded.
+    #[serde(default)]
+    cut_over: BTreeSet<String>,
 }
 
 /// The record, stored in the cluster, of the keys imported from one source.
@@ -159,17 +162,28 @@ impl ImportLedger {
         self.remove(namespace, &removed).await
     }
 
-    /// Stops tracking the libraries, and the keys of these namespaces, as imported. A ledger without keys is
-    /// deleted.
-    pub(crate) async fn release(&mut self, namespaces: &BTreeSet<String>) -> Result<(), Failure> {
+    /// Records the cut-over of these namespaces, and stops tracking their keys and the libraries as imported.
+    /// One write of the header does both.
+    pub(crate) async fn record_cut_over(&mut self, namespaces: BTreeSet<String>) -> Result<(), Failure> {
         self.head.offset = None;
         self.head.libraries.clear();
         self.keys.retain(|namespace, _| !namespaces.contains(namespace));
-        if self.keys.is_empty() {
-            self.client.invalidate_prefix(&self.prefix).await.map_err(write_failed)
-        } else {
-            self.compact().await
-        }
+        self.head.cut_over.extend(namespaces);
+        self.compact().await
+    }
+
+    pub(crate) fn cut_over_namespaces(&self) -> &BTreeSet<String> {
+        &self.head.cut_over
+    }
+
+    /// Begins another migration into these namespaces. [`Self::open_for_writing`] stores that.
+    pub(crate) fn forget_cut_over(&mut self, namespaces: &BTreeSet<String>) {
+        self.head.cut_over.retain(|namespace| !namespaces.contains(namespace));
+    }
+
+    /// Returns whether the ledger records neither a key nor a cut-over.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.keys.is_empty() && self.head.cut_over.is_empty()
     }
 
     async fn append(&mut self, operation: u8, namespace: &str, ids: &[KeyId]) -> Result<(), Failure> {

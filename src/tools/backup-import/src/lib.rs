@@ -15,6 +15,7 @@ pub mod backup;
 mod bulk_writer;
 mod cutover;
 mod dead_bindings;
+mod earlier_cutover;
 pub mod first_start;
 mod functions;
 mod imported_keys;

@@ -85,6 +85,7 @@ impl RunningImport<'_, '_> {
         if args.cut_over {
             self.require_primary().await?;
         }
+        self.require_no_earlier_cut_over().await?;
 
         for (database, keys) in self.source.key_counts().await? {
             if self.source.mapping.namespace_of(database).is_none() {
