@@ -80,6 +80,10 @@ impl Sources {
         let otlp_problem = (settings.otlp_endpoint.is_some() && !cfg!(feature = "otlp"))
             .then_some("--otlp-endpoint needs a binary with OpenTelemetry: cargo build --features otlp");
         server::complete_settings(&mut settings.node, &given, otlp_problem).map_err(invalid_config)?;
+
+        if self.redis_arguments.is_some() {
+            redis_config::check_password_variables(&settings.node)?;
+        }
         Ok((settings, given))
     }
 

@@ -6,6 +6,7 @@
 //! variables can add what Redis has no directive for.
 
 mod directives;
+mod image_variables;
 #[cfg(test)]
 pub(crate) mod reference_page;
 mod syntax;
@@ -19,6 +20,7 @@ use quorate_cli_io::output::{Format, Output, warn};
 use quorate_config::load::load_with_origins;
 use quorate_config::settings::SETTINGS;
 
+pub(crate) use self::image_variables::check_password_variables;
 use self::syntax::DirectiveReader;
 pub(crate) use self::translation::Translation;
 use crate::config::{Sources, as_toml, invalid_config};
