@@ -96,7 +96,7 @@ class Pair:
             call("ZADD", f"zset:{name}", 0.1, "a", "-inf", "b", 1e300, "c")
             call("HSET", f"hash:{name}", "a", 1, "b", dataset.LONG)
             call("HSET", f"fields:{name}", "a", 1, "b", 2, "c", 3)
-            if field_ttls:
+            if field_ttls and self.has_field_ttls():
                 call("HPEXPIREAT", f"fields:{name}", expiry_time - 5000, "FIELDS", 2, "a", "b")
             for ms in range(1, 6):
                 call("XADD", f"stream:{name}", f"{ms}-1", "field", ms)
@@ -116,7 +116,7 @@ class Pair:
         call("SADD", "large:set", *elements)
         call("ZADD", "large:zset", *[part for pair in enumerate(elements) for part in pair])
         call("HSET", "large:hash", *[part for pair in enumerate(elements) for part in pair])
-        if field_ttls:
+        if field_ttls and self.has_field_ttls():
             call("HPEXPIREAT", "large:hash", dataset.EXPIRY_TIME_MS, "FIELDS", 1, 7)
         for element in elements:
             call("XADD", "large:stream", "*", "field", element)
@@ -148,7 +148,6 @@ def test_every_type_is_copied_and_followed(pair):
     with pair.mirroring() as mirror:
         mirror.wait_for("Caught up")
         pair.assert_equal_contents()
-        assert ("without their field TTLs" in mirror.printed()) != pair.has_field_ttls()
         pair.fill(0, version=1)
         call = pair.source().execute_command
         call("XACK", "stream:0", "workers", "1-1")
@@ -174,6 +173,19 @@ def test_expired_keys_and_fields_disappear(pair):
         wait_until(
             "the change has taken effect", lambda: not call("EXISTS", "key") and call("HLEN", "hash") == 1, TIMEOUT_S
         )
+    pair.assert_equal_contents()
+
+
+def test_field_ttls_are_never_dropped(pair: Pair) -> None:
+    call = pair.source().execute_command
+    call("SET", "other", 1)
+    call("HSETEX", "hash", "PXAT", dataset.EXPIRY_TIME_MS, "FIELDS", 1, "a", 1)
+    with pair.mirroring() as mirror:
+        if not pair.has_field_ttls():
+            mirror.wait_for("Redis 7.4")
+            assert pair.target().execute_command("KEYS", "*") == [b"other"]
+            assert 'Key "hash" is not mirrored yet' in mirror.printed() and "Caught up" not in mirror.printed()
+            call("HPERSIST", "hash", "FIELDS", 1, "a")
     pair.assert_equal_contents()
 
 
@@ -328,6 +340,7 @@ def test_a_dump_is_loaded(pair):
 
 def test_a_dump_with_field_ttls_needs_the_format_of_its_server(pair):
     pair.fill(0)
+    pair.source().execute_command("HPEXPIREAT", "hash:0", dataset.EXPIRY_TIME_MS, "FIELDS", 1, "a")
     assert "--rdb-for" in pair.run("export", "--rdb", pair.server.dump, status=1)
     assert not list(pair.server.dump.parent.iterdir())
     if pair.has_field_ttls():

@@ -22,14 +22,14 @@ pub(crate) fn shown_key(key: &[u8]) -> impl Display {
 }
 
 /// Passes the commands that replace a key to `emit`. The entry must be decompressed, and its expiry
-/// times must be Unix times. Without `has_field_ttls`, the fields of a hash do not expire.
-pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
+/// times must be Unix times.
+pub(crate) fn replace_key(key: &[u8], entry: Entry, emit: &mut impl FnMut(&[&[u8]])) {
     let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.to_string());
     // Rebuild a large collection, or a hash with field TTLs, element by element. Servers limit the size of
     // a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with field TTLs.
     if let Content::Collection(collection) = &entry.content
         && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_expiry_time().is_some())
-        && add_elements(key, collection, has_field_ttls, emit)
+        && add_elements(key, collection, emit)
     {
         if let Some(expiry_time) = expiry_time {
             emit(&[b"PEXPIREAT", key, expiry_time.as_bytes()]);
@@ -49,18 +49,13 @@ pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: 
 
 /// Emits commands of limited size that rebuild a collection. Returns `false` for a stream, whose consumer
 /// groups only `RESTORE` preserves exactly.
-fn add_elements(
-    key: &[u8],
-    collection: &Collection,
-    has_field_ttls: bool,
-    emit: &mut impl FnMut(&[&[u8]]),
-) -> bool {
+fn add_elements(key: &[u8], collection: &Collection, emit: &mut impl FnMut(&[&[u8]])) -> bool {
     match collection {
         Collection::List(list) => add_batches(b"RPUSH", key, list.iter().map(|element| [element]), emit),
         Collection::Set(set) => add_batches(b"SADD", key, set.iter().map(|(member, _)| [member]), emit),
         Collection::Hash(hash) => {
             add_batches(b"HSET", key, hash.iter().map(|(field, value)| [field, value]), emit);
-            for (field, _) in hash.iter().filter(|_| has_field_ttls) {
+            for (field, _) in hash.iter() {
                 if let Some(expiry_time) = hash.expiry_time(field).map(|expiry_time| expiry_time.to_string())
                 {
                     emit(&[b"HPEXPIREAT", key, expiry_time.as_bytes(), b"FIELDS", b"1", field]);
@@ -112,7 +107,7 @@ mod tests {
         let mut emit = |arguments: &[&[u8]]| {
             commands.push(format!("{} {}", arguments[0].escape_ascii(), arguments.len() - 2));
         };
-        assert!(add_elements(b"k", &list, true, &mut emit));
+        assert!(add_elements(b"k", &list, &mut emit));
 
         // Each number counts the arguments after the key. Two elements fill a command.
         assert_eq!(commands, ["DEL 0", "RPUSH 2", "RPUSH 2", "RPUSH 1"]);

@@ -238,7 +238,7 @@ impl Encoder {
                 out.push(b'\n');
             }
             Self::Text(ExportFormat::Redis, _) => {
-                replace_key(key.user_key(), entry, true, &mut |arguments| encode::command(out, arguments));
+                replace_key(key.user_key(), entry, &mut |arguments| encode::command(out, arguments));
             }
             Self::Rdb(rdb) => rdb.put(out, &key, entry)?,
         }

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_backup_import::redis_client::RedisReply;
 use quorate_cli_io::error::Failure;
-use quorate_cli_io::output::warn;
 use quorate_mirror::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts};
 use quorate_node::{MirroredState, PartAssembler, decode_states};
 use quorate_primitives::limits::KEY_BYTES_MAX;
@@ -19,10 +18,12 @@ use quorate_state::map::Entry;
 
 use super::server::{Pipeline, RedisError, RedisServer};
 use crate::limits::{MIRROR_PIPELINE_BYTES, MIRROR_SCAN_KEYS};
-use crate::redis_commands::{replace_key, shown_key};
+use crate::redis_commands::replace_key;
 
 /// The cursor with which `SCAN` starts and ends.
 const SCAN_START: &str = "0";
+/// Why an older server gets no hash with field TTLs. Without their TTLs, the fields would never expire.
+const NEEDS_FIELD_TTLS: &str = "the TTLs of a hash's fields need Redis 7.4 or Valkey 9; upgrade the server, or remove them with HPERSIST";
 
 /// The entry of each key and the group time at which it was read, or `None` if the key does not exist. Expiry
 /// times refer to it, so they are converted to the wall clock for Redis.
@@ -32,12 +33,11 @@ type Entries = BTreeMap<Bytes, Option<(Entry, GroupTime)>>;
 pub(super) struct RedisDatabase {
     server: Arc<RedisServer>,
     number: u32,
-    field_ttl_warning: Once,
 }
 
 impl RedisDatabase {
     pub(super) fn new(server: Arc<RedisServer>, number: u32) -> Self {
-        Self { server, number, field_ttl_warning: Once::new() }
+        Self { server, number }
     }
 
     async fn write(
@@ -75,22 +75,11 @@ impl RedisDatabase {
             entry.expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.shifted(offset_ms));
             entry.content.shift_field_expiry_times(offset_ms);
             if !has_field_ttls && entry.content.field_expiry_time().is_some() {
-                self.warn_about_field_ttls(&key);
+                return Err(RedisError::Rejected(NEEDS_FIELD_TTLS.to_owned()));
             }
-            replace_key(&key, entry, has_field_ttls, &mut emit);
+            replace_key(&key, entry, &mut emit);
         }
         Ok(pipelines)
-    }
-
-    fn warn_about_field_ttls(&self, key: &[u8]) {
-        self.field_ttl_warning.call_once(|| {
-            warn(&format!(
-                "Hashes in database {}, such as \"{}\", are mirrored without their field TTLs, which need Redis 7.4 or \
-                 Valkey 9. Those fields will not expire after the mirror has stopped.",
-                self.number,
-                shown_key(key)
-            ));
-        });
     }
 }
 

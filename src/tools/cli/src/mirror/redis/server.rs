@@ -31,7 +31,8 @@ pub(super) enum RedisError {
     Source(ClientError),
     /// The server is unreachable, or refuses writes for now.
     Unavailable(String),
-    /// The server has refused a command with this reply, which may be due to its key or value.
+    /// The server has refused a command with this reply, which may be due to its key or value. Or it cannot
+    /// store a value, for this reason.
     Rejected(String),
     /// Another server process is now at the address.
     Restarted,
