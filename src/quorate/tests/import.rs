@@ -57,14 +57,17 @@ async fn an_invalid_key_stops_the_import_before_any_write_unless_it_is_skipped()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overlong_key_is_reported_and_the_import_continues() {
+async fn an_overlong_key_is_skipped_only_on_request() {
     let (cluster, mut redis) = cluster_with_small_values().await;
     let line = |len: usize| json!({ "key": "k".repeat(len), "value": 1 }).to_string();
 
-    // A key may have from 0 to 65,536 bytes. No setting admits a longer one, so the import skips it even
-    // without `--skip-invalid`, unlike other invalid keys.
+    // A key may have from 0 to 65,536 bytes.
     let lines = [0, 65_537, 65_536].map(line).join("\n");
-    let result = text(&cluster, &["import", "-"], lines.as_bytes());
+    let (code, message) = failure(&cluster, &["import", "-"], lines.as_bytes());
+    assert!(code == 1 && message.contains("the key has 65537 bytes"), "{message}");
+    assert_eq!(redis.call("dbsize").await, ":0");
+
+    let result = text(&cluster, &["import", "-", "--skip-invalid"], lines.as_bytes());
     assert!(result.starts_with("2 keys written, 1 skipped as invalid"), "{result}");
     assert_eq!(redis.call("dbsize").await, ":2");
 }

@@ -324,6 +324,14 @@ def test_invalid_keys_stop_the_import_before_any_write(pair):
     assert "Verified" in pair.run("--skip-invalid", "--cut-over")
 
 
+def test_an_overlong_key_is_skipped_only_on_request_and_not_verified(pair: Pair) -> None:
+    for key in ("short", "k" * 65_537):
+        pair.source().set(key, 1)
+    assert "the key has 65537 bytes" in pair.run("--cut-over", status=1)
+    assert pair.target().dbsize() == 0
+    assert "Verified 1 key and 1 sampled value," in pair.run("--cut-over", "--skip-invalid")
+
+
 def test_a_failure_after_writes_reports_them(pair):
     pair.source().set("grows", "small")
     with pair.following(status=6) as process:

@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::imported_keys::key_id;
+use super::imported_keys::{KeyId, key_id};
 use super::live_redis::RunningImport;
 use super::psync::ReplicationStream;
 use super::redis_client::RedisReply;
@@ -49,7 +49,7 @@ const FEW_KEYS: usize = 4 * IMPORT_FETCH_KEYS;
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct CutOverReport {
     source: String,
-    /// The number of keys in the imported databases.
+    /// The number of keys in the imported databases, without the skipped ones.
     source_keys: u64,
     compared_values: u64,
     /// The time from the last write at the source until the end of the comparison, in ms.
@@ -81,6 +81,8 @@ struct NamespaceComparison<'a> {
     limits_ttl: bool,
     /// The descriptions of the differences found so far, in all namespaces.
     differences: &'a mut BTreeSet<String>,
+    /// The keys that the Redis has listed, but that were skipped as invalid or have expired since.
+    skipped: BTreeSet<KeyId>,
 }
 
 impl RunningImport<'_, '_> {
@@ -219,13 +221,18 @@ impl RunningImport<'_, '_> {
             }
             let view = views.get(namespace);
             let limits_ttl = view.is_some_and(|view| view.settings.ttl_max_ms.is_some());
-            let mut comparison = NamespaceComparison { namespace, limits_ttl, differences: &mut differences };
+            let mut comparison = NamespaceComparison {
+                namespace,
+                limits_ttl,
+                differences: &mut differences,
+                skipped: BTreeSet::new(),
+            };
             let target_keys = view.map_or(0, |view| view.keys);
             if source_keys != target_keys || source_keys != self.ledger.count(namespace) {
                 self.compare_names(&mut comparison, source_keys).await?;
             }
-            report.source_keys += source_keys;
             report.compared_values += self.compare_sample(&mut comparison).await?;
+            report.source_keys += source_keys.saturating_sub(comparison.skipped.len() as u64);
         }
         Ok(differences)
     }
@@ -278,7 +285,7 @@ impl RunningImport<'_, '_> {
             let Some(mut keys) = self.source.next_page(&mut scan).await? else { break };
             keys.truncate(IMPORT_SAMPLE_KEYS - compared);
             self.compare_keys(comparison, &keys).await?;
-            compared += keys.len();
+            compared += keys.iter().filter(|key| !comparison.skipped.contains(&key_id(key))).count();
         }
         Ok(compared as u64)
     }
@@ -313,7 +320,7 @@ impl RunningImport<'_, '_> {
     /// Returns those of `keys` that differ, each with the reason.
     async fn differing_keys(
         &mut self,
-        comparison: &NamespaceComparison<'_>,
+        comparison: &mut NamespaceComparison<'_>,
         keys: &[Bytes],
     ) -> Result<Vec<(Bytes, &'static str)>, Failure> {
         let namespace = comparison.namespace;
@@ -322,6 +329,8 @@ impl RunningImport<'_, '_> {
         for (key, value) in keys.iter().zip(values) {
             if value.is_some() || self.ledger.contains(namespace, key_id(key)) {
                 pairs.push((key.clone(), value.and_then(|value| value.entry)));
+            } else {
+                comparison.skipped.insert(key_id(key));
             }
         }
         let (large, small): (Vec<_>, Vec<_>) =

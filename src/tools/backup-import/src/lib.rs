@@ -75,7 +75,7 @@ pub struct ImportArgs {
     #[arg(long, conflicts_with_all = ["follow", "cut_over"])]
     dry_run: bool,
     /// Skip and report keys that cannot be imported, such as vector sets or values above --value-max;
-    /// otherwise they are an error, except that overlong keys are always skipped
+    /// otherwise they are an error
     #[arg(long)]
     skip_invalid: bool,
     /// Rate limit in keys per second

@@ -15,9 +15,6 @@ use super::target_reader::ImportTarget;
 use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 
 const SHOWN_KEY_BYTES: usize = 100;
-/// The ending of the message for a key above the length limit, by which `report` recognizes such a key. No
-/// setting admits such a key, so it is always skipped.
-const OVERLONG_KEY: &str = "it needs a shorter name";
 
 /// Checks keys against the limits of the target cluster.
 pub(crate) struct KeyChecker {
@@ -79,12 +76,11 @@ impl KeyChecker {
         if !self.problems.insert(key_id(problem.as_bytes())) {
             return;
         }
-        let is_skipped = self.skips_invalid || problem.ends_with(OVERLONG_KEY);
         if self.problems.len() <= IMPORT_REPORTED_KEYS_MAX {
-            let label = if is_skipped { "skipped" } else { "invalid" };
+            let label = if self.skips_invalid { "skipped" } else { "invalid" };
             warn_labelled(&format!("{label}: {problem}"));
         }
-        if !is_skipped {
+        if !self.skips_invalid {
             self.first_problem.get_or_insert(problem);
         }
     }
@@ -105,7 +101,10 @@ impl KeyChecker {
 
 /// Describes a key above the length limit.
 pub(crate) fn describe_overlong(key: &[u8]) -> String {
-    describe(key, &format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}; {OVERLONG_KEY}", key.len()))
+    describe(
+        key,
+        &format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}; it needs a shorter name", key.len()),
+    )
 }
 
 /// Describes a key of a type that Quorate lacks.
