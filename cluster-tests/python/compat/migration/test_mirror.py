@@ -238,9 +238,37 @@ def test_one_namespace_or_prefix_leaves_the_rest_alone(pair):
         pass
     assert pair.target(3).execute_command("MGET", "user:1", "user:2", "other") == [b"new", None, b"old"]
     assert pair.target().dbsize() == 0 and list(dataset.libraries(pair.target())) == [b"own"]
+
+
+def test_a_mirror_that_omits_a_namespace_finishes_and_fails(pair: Pair) -> None:
+    for namespace in ("sessions", "empty", "mirrors"):
+        pair.run("namespace", "set", namespace)
+    for namespace in ("sessions", "mirrors"):
+        pair.run("set", "-n", namespace, "key", "value")
+    with pair.mirroring(status=6) as mirror:
+        mirror.wait_for("The namespace sessions is left out")
+        pair.source().execute_command("SET", "last", 1)
+    assert "lacks these namespaces: sessions\n" in mirror.printed()
+    pair.assert_equal_contents()
+
+    with pair.mirroring("--replace", url=f"{pair.url}/0"):
+        pass
     with pair.mirroring("--replace") as mirror:
         mirror.wait_for("The namespace sessions is left out")
-    pair.run("namespace", "delete", "sessions", "--yes")
+        pair.run("namespace", "delete", "sessions", "--yes")
+
+
+def test_a_dump_that_omits_a_namespace_is_written_and_fails(pair: Pair) -> None:
+    pair.run("namespace", "set", "sessions")
+    for namespace in ("default", "sessions"):
+        pair.run("set", "-n", namespace, "key", namespace)
+    for flags, status, expected in (([], 6, b"default"), (["-n", "sessions"], 0, b"sessions")):
+        printed = pair.run("export", "--rdb", pair.server.dump, *flags, status=status)
+        assert ("lacks these namespaces: sessions\n" in printed) == (status == 6)
+        pair.restart_server()
+        assert pair.target().execute_command("GET", "key") == expected
+
+    assert subprocess.run([*pair.cli, "export", "--rdb"], capture_output=True, timeout=TIMEOUT_S).returncode == 6
 
 
 def test_broken_connections_lose_no_changes(pair):

@@ -3,6 +3,7 @@
 //! id below `NUMBERED_NAMESPACES` are the *numbered databases*, whose id is their Redis number.
 
 use quorate_backup_import::IMPORTS;
+use quorate_cli_io::error::{Exit, Failure};
 use quorate_node::{MIRROR_CURSORS, MIRROR_STAMPS};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 
@@ -63,4 +64,17 @@ pub(crate) fn left_out_warning(selection: DatabaseSelection, id: NamespaceId, na
              Copy it separately, with --namespace {name}."
         )
     })
+}
+
+/// Fails if a finished copy of all databases lacks these namespaces, which [are left out](is_left_out).
+pub(crate) fn require_none_left_out(names: &[String]) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let detail = format!(
+        "it has all databases below {NUMBERED_NAMESPACES}, but lacks these namespaces: {}",
+        names.join(", ")
+    );
+    Err(Failure::new(Exit::Unknown, "The copy is incomplete", detail)
+        .hint("copy each namespace that you need with its own command and --namespace NAME"))
 }

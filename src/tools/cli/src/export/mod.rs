@@ -32,7 +32,7 @@ use tempfile::NamedTempFile;
 pub(crate) use self::dump::write_dump;
 use self::rdb::{RdbExport, RdbServer};
 use crate::redis_commands::replace_key;
-use crate::redis_databases::DatabaseSelection;
+use crate::redis_databases::{DatabaseSelection, require_none_left_out};
 
 /// The file name that means stdout.
 const STDOUT: &str = "-";
@@ -83,7 +83,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
         if let Err(error) = make_stdout_private() {
             warn(&format!("other users may be able to read the export: {error}"));
         }
-        return export(&mut session, &args, write_to_stdout).await;
+        return require_none_left_out(&export(&mut session, &args, write_to_stdout).await?);
     };
     let failed = |error: io::Error| {
         Failure::error("The dump cannot be written", format!("{}: {error}", path.display()))
@@ -95,16 +95,19 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
     }
     // A failed export must not replace an earlier dump.
     let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(failed)?;
-    export(&mut session, &args, |_, bytes| file.write_all(bytes)).await?;
+    let omitted = export(&mut session, &args, |_, bytes| file.write_all(bytes)).await?;
     file.as_file().sync_all().map_err(failed)?;
-    file.persist(path).map(drop).map_err(|error| failed(error.error))
+    file.persist(path).map_err(|error| failed(error.error))?;
+
+    require_none_left_out(&omitted)
 }
 
+/// Writes the export, and returns the namespaces that it omits.
 async fn export(
     session: &mut ApiSession,
     args: &ExportArgs,
     mut write: impl FnMut(&mut Output, &[u8]) -> io::Result<()>,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     // The stream contains all namespaces, so progress counts the keys that are scanned, not those that match.
     let progress = Progress::start(session.output.format, "scanning", Unit::Keys);
     let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
@@ -116,10 +119,11 @@ async fn export(
         let end = export.push(&chunk.map_err(broken)?.into_data().unwrap_or_default(), &mut out)?;
         write(&mut session.output, &out)?;
         if end.is_some() || session.output.closed {
-            for warning in end.iter().flat_map(|end| &end.warnings) {
+            let ExportEnd { warnings, omitted } = end.unwrap_or_default();
+            for warning in &warnings {
                 warn(warning);
             }
-            return Ok(());
+            return Ok(omitted);
         }
     }
     Err(broken("the cluster ended the connection"))

@@ -45,7 +45,7 @@ use self::database::RedisDatabase;
 use self::server::{Pipeline, RedisError, RedisServer};
 use super::{MirrorArgs, RunningMirrors};
 use crate::limits::{MIRROR_BARRIER_POLL_INTERVAL, MIRROR_SURVEY_INTERVAL};
-use crate::redis_databases::{DatabaseSelection, left_out_warning};
+use crate::redis_databases::{DatabaseSelection, left_out_warning, require_none_left_out};
 
 /// Returns whether `--to` names a Redis.
 pub(super) fn is_url(to: &str) -> bool {
@@ -167,7 +167,7 @@ impl RedisMirror {
         let mut pending: Option<Barrier> = None;
         let mut has_caught_up = false;
 
-        // The namespaces that are not mirrored, and about which the user has already been warned.
+        // The namespaces that had keys at the last survey, but are not mirrored.
         let mut left_out = BTreeSet::new();
 
         loop {
@@ -185,6 +185,7 @@ impl RedisMirror {
                     && mirrors.have_passed(barrier).await?
                 {
                     if barrier.is_last {
+                        require_none_left_out(&Vec::from_iter(left_out))?;
                         notice(&format!(
                             "Stopped. {} has every write that was acknowledged before the signal.",
                             self.address
@@ -208,18 +209,22 @@ impl RedisMirror {
     async fn survey(
         &self,
         mirrors: &mut DatabaseMirrors,
-        left_out: &mut BTreeSet<NamespaceId>,
+        left_out: &mut BTreeSet<String>,
     ) -> Result<u64, RedisError> {
         let namespaces = self.source.namespaces().await.map_err(source_failed)?;
         let applied_ns = clock::boot_ns();
+
+        let warned = std::mem::take(left_out);
         for view in namespaces.values().filter(|view| view.keys > 0) {
             self.start_mirror(mirrors, view.db);
             if let Some(warning) = left_out_warning(self.selection, view.db, &view.name)
-                && left_out.insert(view.db)
+                && left_out.insert(view.name.clone())
+                && !warned.contains(&view.name)
             {
                 warn(&warning);
             }
         }
+
         // A database that has keys only in Redis must be emptied.
         let server = mirrors.server.clone();
         for namespace in server.info.databases().filter_map(|database| self.selection.namespace_of(database))
