@@ -237,7 +237,9 @@ impl MovingCluster {
             }
             5 => {
                 self.stop_all().await;
-                (0..3).for_each(|index| self.relocate(index));
+                for index in 0..3 {
+                    self.relocate(index);
+                }
                 return "move of the cluster";
             }
             6 => {

@@ -234,7 +234,7 @@ impl AddressDiscovery {
     pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>, failures: &Failures) {
         let moves = {
             let identity = &self.storage.identity.lock().identity;
-            // A directory that is marked as a copy has a move that it may claim only once the mark is removed.
+            // A directory that is marked as a copy may claim its move only once the mark is removed.
             if identity.original.is_some() {
                 return;
             }
@@ -281,7 +281,7 @@ impl AddressDiscovery {
         let mut file = self.storage.identity.lock();
         let address = file.identity.address.accepted(&self.me.peer);
 
-        // If the directory was marked as a copy meanwhile, its pending move is not the one that was published.
+        // If the directory was marked as a copy meanwhile, its pending move is not the published one.
         if !self.storage.own_config.accepts_peers
             || file.identity.address == address
             || file.identity.original.is_some()
@@ -297,8 +297,8 @@ impl AddressDiscovery {
 }
 
 /// Returns the move that this node's `record` should have, or `None` if the move in that record has left this
-/// directory behind. Members that had missed the move have then admitted a stray, which must not overwrite the
-/// address of the real node.
+/// directory behind. Members that had missed the move have then admitted a stray, which must not overwrite
+/// the address of the real node.
 fn move_to_publish(metadata: &ClusterMetadata, record: &NodeRecord, own: DirectoryMoves) -> Option<Move> {
     let id = own.latest.id.filter(|_| metadata.cluster_version > ClusterVersion::V3);
     let published = record.latest_move();

@@ -84,7 +84,10 @@ impl PeerGuard {
         let is_closed = self.is_closed();
         if is_closed {
             self.first_refusal.call_once(|| {
-                tracing::warn!("closed a connection to the peer port, because this node needs credentials; to add a node, {REMEDY}");
+                tracing::warn!(
+                    "closed a connection to the peer port, because this node needs credentials; to add a node, \
+                     {REMEDY}"
+                );
             });
         }
         !is_closed

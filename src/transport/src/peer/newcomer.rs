@@ -7,7 +7,7 @@
 //! incumbent turns out to be running after all.
 //!
 //! A newcomer whose data directory was left behind by a [move](super::moves) is refused even without an
-//! incumbent. If the newcomer's accepted move has left the incumbent behind, the incumbent is refused instead.
+//! incumbent. If the newcomer's accepted move has left the incumbent behind, that one is refused instead.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
