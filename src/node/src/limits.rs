@@ -101,8 +101,8 @@ pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 pub const OUTAGE_ATTEMPTS: usize = 3;
 /// The time after which a client should repeat a request that needs a group that is down, in ms.
 pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
-/// The reported duration from which an outage counts as an interruption. A group has then been unavailable for
-/// about a second, because the detection takes half of that.
+/// The reported duration from which an outage counts as an interruption. A group has then been unavailable
+/// for about a second, because the detection takes half of that.
 pub const LONG_OUTAGE_MIN: Duration = Duration::from_millis(500);
 /// How long a write waits for a Redis connection to check whether its client has closed it.
 pub const PRESENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -62,7 +62,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn lone_node_with_credentials_responds_to_nobody() {
+async fn lone_node_with_credentials_responds_to_no_peer() {
     for flag in
         [None, Some("--requirepass=secret"), Some("--acl-users=user default on nopass ~public:* +@all")]
     {

@@ -201,8 +201,8 @@ impl RunningImport<'_, '_> {
         self.source.session.request(&["CONFIG", "SET", name, value]).await.map(drop)
     }
 
-    /// Compares source and target, and returns the first differences. `source_counts` has the number of keys in
-    /// each database of the source.
+    /// Compares source and target, and returns the first differences. `source_counts` has the number of keys
+    /// in each database of the source.
     async fn verify(
         &mut self,
         namespaces: &BTreeSet<String>,

@@ -49,8 +49,8 @@ impl RunningImport<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether the Redis has the setting with which a cut-over stops its writes. Only a cut-over needs
-    /// `CONFIG`, so a refusal of that command is no error.
+    /// Returns whether the Redis has the setting with which a cut-over stops its writes. Only a cut-over
+    /// needs `CONFIG`, so a refusal of that command is no error.
     async fn is_stopped_by_cut_over(&mut self) -> Result<bool, Failure> {
         let replies = self.source.session.pipeline(&[command(&["CONFIG", "GET", MIN_REPLICAS])]).await?;
         let Some(RedisReply::List(pair)) = replies.first() else { return Ok(false) };

@@ -20,8 +20,8 @@ const NS_PER_US: u64 = 1000;
 /// Counts the absences of this node, which are the long gaps between its statuses.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
-    /// The count, and below it the boot time of the last status in µs, which wraps after nine years. One word
-    /// has both, so that no reader counts a gap twice or misses it. It is 0 before the first status.
+    /// The count, and below it the boot time of the last status in µs, which wraps after nine years. One
+    /// word has both, so that no reader counts a gap twice or misses it. It is 0 before the first status.
     state: AtomicU64,
     counted: Notify,
 }

@@ -1,5 +1,5 @@
-//! The environment variables through which other images of Redis take a password. `redis-server` does not read
-//! them, so a node that replaces such an image would start without its password.
+//! The environment variables through which other images of Redis take a password. `redis-server` does not
+//! read them, so a node that replaces such an image would start without its password.
 //!
 //! The node refuses to start instead of adopting the password, because the variable may come from a file that
 //! it shares with the application, and be meant for another server.
