@@ -178,10 +178,10 @@ pub const STAGED_VALUES_MAX: usize = 1024;
 pub const STAGED_IMPORTS_MAX: usize = STAGED_VALUES_MAX / 4;
 /// How long a group keeps a staged value after its latest chunk, in ms of group time.
 pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
-/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An
-/// entry with a larger version is still imported. If it were refused, one import that takes the counter to
-/// this limit would make every later backup impossible to restore.
-pub const IMPORTED_VERSION_MAX: u64 = 1 << 52;
+/// No command raises the version counter beyond this value, so that versions stay exact in JSON. An entry
+/// with a larger version is still imported. If it were refused, one import that takes the counter to this
+/// limit would make every later backup impossible to restore.
+pub const RAISED_VERSION_MAX: u64 = 1 << 52;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
 /// The largest frame of a backup that a reader accepts, in bytes before compression. Pages are far smaller,

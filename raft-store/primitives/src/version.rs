@@ -20,6 +20,8 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// The second release. There was no version 2.
     pub const V3: Self = Self(3);
+    /// The third release.
+    pub const V4: Self = Self(4);
     /// The version before this build's, at which it runs during a rolling upgrade.
     pub const PREVIOUS: Self = Self(PROTOCOL_VERSION - 1);
     /// The version of this build.

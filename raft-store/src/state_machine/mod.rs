@@ -92,9 +92,9 @@ pub trait ApplyObserver: Send + Sync {
         false
     }
 
-    /// Called with all changes made by one log entry and the resulting map version, before [`Self::applied`].
+    /// Called with all changes made by one log entry and the resulting map, before [`Self::applied`].
     /// Not called for entries replayed at startup.
-    fn on_changes(&self, _log_id: &LogId, _version: u64, _changes: Vec<ChangeRecord>) {}
+    fn on_changes(&self, _log_id: &LogId, _map: &TtlMap, _changes: Vec<ChangeRecord>) {}
 
     /// Returns whether [`Self::on_reads`] should be called.
     fn wants_reads(&self, _log_id: &LogId) -> bool {
@@ -235,7 +235,7 @@ impl GroupStateMachine {
             }
         }
         let map = self.map.read();
-        self.observer.on_changes(&log_id, map.version(), Vec::new());
+        self.observer.on_changes(&log_id, &map, Vec::new());
         self.publish(log_id, &map);
         Ok(Replies { time_ms: map.time_ms(), replies: Vec::new() })
     }
@@ -271,7 +271,8 @@ impl GroupStateMachine {
         let events = map.events().take();
         if replies.is_ok() {
             // Publish under the lock, so that a reader of the map sees matching changes and log id.
-            self.observer.on_changes(&log_id, map.version(), map.change_feed().take());
+            let changes = map.change_feed().take();
+            self.observer.on_changes(&log_id, &map, changes);
             self.publish(log_id, &map);
         }
         // After a plain unlock, the next entry would take the lock again before a waiting reader wakes.

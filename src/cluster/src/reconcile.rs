@@ -13,7 +13,7 @@ use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::NodeId;
-use quorate_state::command::{AssignSlots, Command, SetNamespaces};
+use quorate_state::command::{AssignSlots, Command, RaiseVersions, SetNamespaces};
 use tokio::sync::Notify;
 
 use crate::admin::AdminClient;
@@ -110,8 +110,8 @@ impl Reconciler {
         .await;
     }
 
-    /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
-    /// ownership, and the slot table follows.
+    /// Gives each group that this node leads its first version and its initial slots. From then on the
+    /// groups' logs decide ownership, and the slot table follows.
     async fn assign_slots(&self, metadata: &ClusterMetadata, failures: &Failures) {
         let outdated = |group: &Arc<Group>| {
             let leads = group.leads();
@@ -123,10 +123,16 @@ impl Reconciler {
         };
         let groups = self.storage.data_groups().filter(outdated);
         join_all(groups.map(async |group| {
+            // A group accepts neither writes nor migrating slots before this assignment. The raise shares its
+            // log entry, so no crash or election can separate the two.
+            let raise =
+                metadata.first_version.map(|version| Command::RaiseVersions(RaiseVersions { version }));
             let slots = metadata.table().slots_of(group.id());
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
+            let commands: Vec<Command> = raise.into_iter().chain([assign]).collect();
+
             let what = format!("assigning the slots of group {}", group.id());
-            failures.attempt(what, group.propose(Batch::new(&[assign]))).await;
+            failures.attempt(what, group.propose(Batch::new(&commands))).await;
         }))
         .await;
     }

@@ -306,7 +306,9 @@ fn metadata(recording: &mut Recording) {
         "backups": backups, "sentinel_master": 13, "sentinel_epoch": 14, "config": {"timeout": "1s"},
         "consistency": consistency, "operations": [operation()]
     });
-    recording.json::<ClusterMetadata>("cluster metadata", &and_at_version_4(metadata, "cluster_version"));
+    let [old, mut new] = and_at_version_4(metadata, "cluster_version");
+    new["first_version"] = 15.into();
+    recording.json::<ClusterMetadata>("cluster metadata", &[old, new]);
 }
 
 #[test]

@@ -65,6 +65,7 @@ pub fn config(id: NodeId) -> Config {
         log_segment: 1 << 20,
         // Leaders stay where a test puts them.
         rebalance: false,
+        starts_versions_at_zero: true,
         ..Config::default()
     }
 }

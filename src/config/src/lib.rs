@@ -224,6 +224,10 @@ pub struct Config {
     /// Replaces the time limit of scripts and transactions, in ms. It is for tests too, and has no flag.
     #[serde(skip)]
     pub script_timeout: Option<u64>,
+    /// Whether a cluster that this node bootstraps starts its versions at 0, instead of at the Unix time in
+    /// microseconds. It is for tests too, and has no flag.
+    #[serde(skip)]
+    pub starts_versions_at_zero: bool,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -318,6 +322,7 @@ impl Default for Config {
             request_timeout: REQUEST_TIMEOUT_DEFAULT.as_millis() as u64,
             tracking_timeout: 1000,
             script_timeout: None,
+            starts_versions_at_zero: false,
             heartbeat: 100,
             election_min: 300,
             election_max: 500,

@@ -65,6 +65,8 @@ pub(crate) struct AppliedState {
     snapshot_version: AtomicU64,
     /// The number of changes in the entries that this replica has applied since it was opened.
     pub(crate) applied_changes: AtomicU64,
+    /// The map's [`TtlMap::unused_versions`].
+    unused_versions: AtomicU64,
     /// Whether a cross-group transaction locks any key.
     has_locked_keys: AtomicBool,
     /// The last applied entry that began a leadership or changed the membership.
@@ -101,6 +103,7 @@ impl AppliedState {
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
             applied_changes: AtomicU64::new(0),
+            unused_versions: AtomicU64::new(0),
             has_locked_keys: AtomicBool::new(false),
             role_entry: Mutex::new(None),
             role_changed: Notify::new(),
@@ -140,6 +143,15 @@ impl AppliedState {
 
     pub(crate) fn record_snapshot(&self, version: u64) {
         self.snapshot_version.fetch_max(version, Ordering::AcqRel);
+    }
+
+    /// Keeps a raise of the version counter from counting as changes that the snapshot lacks.
+    fn discount_unused_versions(&self, map: &TtlMap) {
+        let added = map.unused_versions().saturating_sub(self.unused_versions.load(Ordering::Relaxed));
+        if added > 0 {
+            self.unused_versions.store(map.unused_versions(), Ordering::Relaxed);
+            self.snapshot_version.fetch_add(added, Ordering::AcqRel);
+        }
     }
 
     /// Returns the number of changes since the last snapshot. The count is slightly too high if changes were
@@ -183,6 +195,7 @@ impl ApplyObserver for AppliedState {
         if log_id.leader_id.node_id == self.node && self.first_index_of(log_id.leader_id).is_none() {
             *self.own_first_entry.lock() = Some(*log_id);
         }
+        self.discount_unused_versions(map);
         self.version.store(map.version(), Ordering::Release);
         self.has_locked_keys.store(map.txns().has_locked_keys(), Ordering::Release);
         self.map_bytes.store(map.bytes(), Ordering::Relaxed);
@@ -212,7 +225,7 @@ impl ApplyObserver for AppliedState {
         true
     }
 
-    fn on_changes(&self, log_id: &LogId, version: u64, changes: Vec<ChangeRecord>) {
+    fn on_changes(&self, log_id: &LogId, map: &TtlMap, changes: Vec<ChangeRecord>) {
         let next_index = self.next_index.load(Ordering::Relaxed);
         assert!(
             next_index == 0 || next_index == log_id.index,
@@ -227,7 +240,13 @@ impl ApplyObserver for AppliedState {
                 }
             }
         }
-        self.changes.add(ChangePosition::index_of(log_id.index, version), changes);
+
+        // A raise of the versions shifts the positions as a skip does, but no entry was lost.
+        let index = ChangePosition::index_of(log_id.index, map.version());
+        if map.unused_versions() != self.unused_versions.load(Ordering::Relaxed) {
+            self.changes.renumber_next(ChangePosition::index_of(log_id.index, self.version()), index);
+        }
+        self.changes.add(index, changes);
     }
 
     fn wants_reads(&self, log_id: &LogId) -> bool {
@@ -257,6 +276,7 @@ impl ApplyObserver for AppliedState {
         // The snapshot may have another membership.
         *self.role_entry.lock() = None;
         self.version.store(map.version(), Ordering::Release);
+        self.unused_versions.store(map.unused_versions(), Ordering::Relaxed);
         self.record_snapshot(map.version());
         self.evictor.check_quotas(map);
     }

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::catalog::store::MetadataStore;
 use crate::deadline::Deadline;
+use crate::errors::nothing_written;
 use crate::features::read_through::Loaders;
 use crate::requests::Requests;
 use crate::storage::Storage;
@@ -345,13 +346,15 @@ impl Node {
         self.inner.requests.import(keys, replaces, deadline).await
     }
 
-    /// Makes all future versions greater than those of any earlier cluster, whose ETags and fencing tokens
-    /// clients may still have. No key changes. The request is accounted to `namespace`.
+    /// Makes all future versions greater than `above` and than those of any earlier cluster, whose ETags and
+    /// fencing tokens clients may still have. No key changes. The request is accounted to `namespace`.
     ///
     /// # Errors
-    /// As for [`Self::import`]. Retrying is safe.
-    pub async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
-        self.inner.requests.raise_versions(namespace, deadline).await
+    /// As for [`Self::import`], or `invalid-value` if `above` exceeds 2^52. Retrying is safe.
+    pub async fn raise_versions(&self, namespace: NamespaceId, above: u64, deadline: Instant) -> Result<()> {
+        // The local copy of the metadata could lack a group.
+        let metadata = self.metadata_store().refresh().await.map_err(nothing_written)?;
+        self.inner.requests.raise_versions(&metadata, namespace, above, deadline).await
     }
 
     /// Imports one chunk of a large value. The key is written after the last one. If the result counts an

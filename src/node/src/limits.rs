@@ -362,6 +362,10 @@ pub const BACKUP_OVERDUE_INTERVALS: u64 = 2;
 /// How far the time of a backup may be ahead of the reader's clock before it counts as wrong, in ms.
 pub const BACKUP_AHEAD_MS_MAX: u64 = 60_000;
 
+/// How far versions are raised beyond one of another cluster that is ahead of the clock. It allows for the
+/// writes that this cluster has made since.
+pub(crate) const RAISED_VERSION_MARGIN: u64 = 1 << 32;
+
 /// How far two wall clocks may differ and still count as synchronized, in ms. It exceeds the delay of a
 /// message between two nodes, which is the error of the measurement.
 pub const CLOCK_SKEW_MS_MAX: u64 = 1000;

@@ -45,3 +45,4 @@ mod support;
 mod tls;
 mod upgrade;
 mod url_redaction;
+mod versions;

@@ -143,6 +143,7 @@ impl Cluster {
             groups: self.plan.groups,
             replication_factor: self.plan.replication_factor,
             rebalance: false,
+            starts_versions_at_zero: true,
             log_segment: quorate_config::validation::LOG_SEGMENT_MIN,
             snapshot_log: self.plan.snapshot_log,
             snapshot_interval: self.plan.snapshot_interval,

@@ -174,7 +174,12 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         3 => slot_migration_step(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
         1 => set_namespaces(),
-        1 => prop::sample::select(vec![Command::SkipVersions(SkipVersions), Command::Verify(super::Verify { id: 7 })]),
+        1 => prop::sample::select(vec![
+            Command::SkipVersions(SkipVersions),
+            Command::RaiseVersions(super::RaiseVersions { version: 20 }),
+            Command::RaiseVersions(super::RaiseVersions { version: 1 << 51 }),
+            Command::Verify(super::Verify { id: 7 }),
+        ]),
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),

@@ -41,6 +41,7 @@ mod namespaces;
 mod next_version;
 mod notify;
 mod proposal;
+mod raise_versions;
 mod read_group;
 mod rename;
 mod reply;
@@ -97,6 +98,7 @@ pub use notify::Notify;
 pub use proposal::{ProposalId, ProposalTag, Recover, Sender, TaggedProposal};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
 use quorate_primitives::key::Key;
+pub use raise_versions::RaiseVersions;
 pub use read_group::ReadGroup;
 pub use rename::{Copy, Rename};
 pub(crate) use reply::put_reply_list;
@@ -228,6 +230,8 @@ commands! {
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.
     SkipVersions,
+    /// Raise the version counter above the versions of another cluster.
+    RaiseVersions,
     /// Mark the log entry after which every replica hashes its state, for a consistency check.
     Verify,
     /// Settle the outcome of a proposal (one attempt to execute commands) whose reply was lost.

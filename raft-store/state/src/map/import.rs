@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use quorate_primitives::limits::{EXPIRY_TIME_MS_MAX, IMPORTED_VERSION_MAX};
+use quorate_primitives::limits::{EXPIRY_TIME_MS_MAX, RAISED_VERSION_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 
@@ -41,7 +41,7 @@ impl TtlMap {
     }
 
     /// Checks that the imported entries can be stored. Returns the highest of their versions and the
-    /// group's version. An entry's version counts as at most `IMPORTED_VERSION_MAX`, so that versions stay
+    /// group's version. An entry's version counts as at most `RAISED_VERSION_MAX`, so that versions stay
     /// exact in JSON.
     fn check_import(&self, keys: &[CopiedKey], locations: &[KeyLocation<'_>]) -> Result<u64, Rejection> {
         let mut newest = self.keyspace.version();
@@ -56,7 +56,7 @@ impl TtlMap {
             if !copied.is_valid() {
                 return Err(Rejection::WrongContent);
             }
-            newest = newest.max(version.min(IMPORTED_VERSION_MAX));
+            newest = newest.max(version.min(RAISED_VERSION_MAX));
         }
         Ok(newest)
     }

@@ -137,6 +137,8 @@ pub struct TtlMap {
     pub(crate) budget: ReplyBudget,
     /// See [`Self::last_entry_bytes`]. Snapshots do not store it.
     last_entry_bytes: usize,
+    /// See [`Self::unused_versions`]. Snapshots do not store it.
+    pub(crate) unused_versions: u64,
     /// Set while a transaction runs that has just [unlocked](crate::command::Txn::unlocks) its keys.
     /// Expired hash fields are then not removed before its commands, so the commands find the hashes as its
     /// script read them.
@@ -208,6 +210,7 @@ impl TtlMap {
             staged,
             budget: ReplyBudget::default(),
             last_entry_bytes: 0,
+            unused_versions: 0,
             keeps_due_fields: false,
             events: KeyEvents::default(),
         }
@@ -232,6 +235,12 @@ impl TtlMap {
         let mut view = Self::unindexed(self.freeze(), ExpiryIndex::default());
         view.txns.attach(&mut view.keyspace);
         view
+    }
+
+    /// Returns by how much [`RaiseVersions`](crate::command::RaiseVersions) has advanced the version counter
+    /// since this map was created or restored. Those versions stand for no change.
+    pub fn unused_versions(&self) -> u64 {
+        self.unused_versions
     }
 
     /// Returns the keyspace, for its usage and TTL policies.

@@ -36,7 +36,8 @@ use quorate_node::{Node, rpc};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{NodeId, blocking, task};
-use quorate_state::command::Condition;
+use quorate_runtime::clock::wall_ms;
+use quorate_state::command::{Condition, RaiseVersions};
 use quorate_transport::peer::CallError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -705,6 +706,10 @@ impl Bootstrap {
         inherited.eviction = Some(config.maxmemory_policy);
         inherited.key_events = Some(config.notify_keyspace_events.clone())
             .filter(|flags| *flags != KeyspaceEventFlags::default());
+        if metadata.cluster_version >= ClusterVersion::V4 && !config.starts_versions_at_zero {
+            metadata.first_version = Some(RaiseVersions::version_at(wall_ms()));
+        }
+
         // Another node may have written the metadata while this replica lagged. The condition then makes this
         // a no-op.
         if self.metadata.write(&metadata, Condition::Absent).await? {

@@ -214,6 +214,14 @@ impl ChangeBuffer {
         Self { shared, buffer: Mutex::default() }
     }
 
+    /// Makes the entry with the index `to` continue the buffered changes, if one with the index `from` would.
+    pub(crate) fn renumber_next(&self, from: u64, to: u64) {
+        let mut buffer = self.buffer.lock();
+        if buffer.next == from {
+            buffer.next = to;
+        }
+    }
+
     /// Buffers the changes of an applied entry. `index` is shifted as `ChangePosition::index_of` describes.
     pub(crate) fn add(&self, index: u64, changes: Vec<ChangeRecord>) {
         let share = self.shared.bytes_max / self.shared.groups.load(Relaxed).max(1);

@@ -31,7 +31,7 @@ use crate::middleware::revocation::revocable_body;
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
 use crate::route::RouteAccess::{Admin, Keys};
-use crate::route::parameters::REPLACE;
+use crate::route::parameters::{ABOVE, REPLACE};
 use crate::route::{HttpRoute, OCTETS};
 
 /// The result of an import. Expired entries are not counted.
@@ -127,7 +127,11 @@ pub(super) fn import_routes() -> Vec<HttpRoute> {
             .errors(&[Conflict]),
         HttpRoute::post("/v1/import/{ns}/versions", Keys, raise_versions)
             .named("raiseVersions", "Make all future versions greater than those of any earlier cluster")
-            .details("A restore begins with this, so that no earlier ETag matches a different value.")
+            .details(
+                "Raises the versions to the Unix time in microseconds. A restore begins with this, and so does the \
+                 switch to a mirror's standby, so that new fencing tokens and ETags exceed the earlier ones.",
+            )
+            .params(&[&ABOVE])
             .response(204, "Every group has raised its version", &[], &[])
             .errors(IMPORT_ERRORS),
         HttpRoute::post("/v1/import/{ns}/functions", Admin, import_functions)
@@ -143,7 +147,9 @@ pub(super) fn import_routes() -> Vec<HttpRoute> {
 }
 
 async fn raise_versions(State(app): State<AppState>, request: NamespaceWrite) -> ApiResult {
-    app.node.raise_versions(request.id, request.deadline).await?;
+    let above = request.query.get("above").unwrap_or("0");
+    let above = above.parse().map_err(|_| bad_request(format!("above must be a version, got {above:?}")))?;
+    app.node.raise_versions(request.id, above, request.deadline).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

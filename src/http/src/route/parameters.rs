@@ -4,7 +4,7 @@
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
 use quorate_cluster::limits::REPORTED_KEYS_MAX;
-use quorate_primitives::limits::KEY_BYTES_MAX;
+use quorate_primitives::limits::{KEY_BYTES_MAX, RAISED_VERSION_MAX};
 
 use self::Values::{Choice, Number, Pattern, Text};
 use crate::limits::SCAN_LIMIT_MAX;
@@ -128,6 +128,11 @@ pub(crate) const LAST_EVENT_ID: Parameter =
 pub(crate) const GONE: Parameter = query("gone", "Only return the states of keys that do not exist", FLAG);
 pub(crate) const PARTS: Parameter = query("parts", "Stream the state of a single key in parts", FLAG);
 pub(crate) const REPLACE: Parameter = query("replace", "Overwrite existing keys", FLAG);
+pub(crate) const ABOVE: Parameter = query(
+    "above",
+    "A version of the other cluster, which may be ahead of the clock",
+    Number(0, RAISED_VERSION_MAX),
+);
 pub(crate) const ORIGIN: Parameter = query("from", "The id of the source cluster", ANY_TEXT);
 pub(crate) const KEEP_PLACE: Parameter = query(
     "keep_place",

@@ -7,18 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_api::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
-use quorate_primitives::key::{Key, NamespaceId};
-use quorate_primitives::time::GroupTime;
-use quorate_runtime::clock;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};
-use quorate_state::map::{CopiedKey, Entry, Position, ValuePart};
+use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::Instant;
 
 use crate::errors::contention_timeout;
@@ -28,11 +24,6 @@ use crate::requests::Requests;
 use crate::routing::{moving, should_reroute};
 use crate::writes::staging::rejected;
 use crate::{Consistency, Read};
-
-/// The factor that converts Unix time in ms to a version. It exceeds the number of versions that a group
-/// uses in a millisecond. Versions still stay below 2^52 until the year 2112, so JavaScript can represent
-/// them.
-const VERSIONS_PER_MS: u64 = 1000;
 
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -85,39 +76,6 @@ impl Requests {
             }
         }
         Ok(counts)
-    }
-
-    /// Raises every group's version above any that an earlier cluster can have used, by deriving it from
-    /// its leader's wall clock. The versions in a backup are not enough, because its cluster has written more
-    /// since. An import raises the version of its group even if the entry has expired, so each group gets
-    /// one expired entry.
-    pub(crate) async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
-        let entry = Entry {
-            value: Bytes::new(),
-            len: 0,
-            content: Content::Octets,
-            version: 0,
-            expiry_time: Some(GroupTime::ZERO),
-            created_ms: GroupTime::ZERO,
-            modified_ms: GroupTime::ZERO,
-        };
-        let metadata = self.router.require_metadata()?;
-        let mut groups = metadata.groups_with_slots();
-        let mut keys = Vec::new();
-        // The CRC of two arbitrary bytes takes every value, so these keys cover all slots.
-        for name in 0..=u16::MAX {
-            let key = Key::new(namespace, &name.to_be_bytes()).map_err(Error::internal)?;
-            if let Some(group) = metadata.group_of(key.slot()).filter(|group| groups.remove(group)) {
-                let wall_ms =
-                    self.router.storage.differing_leader_clock(group).unwrap_or_else(clock::wall_ms);
-                let version = wall_ms.as_ms().saturating_mul(VERSIONS_PER_MS);
-                keys.push(CopiedKey { key, entry: Some(Entry { version, ..entry.clone() }), is_lock: false });
-            }
-            if groups.is_empty() {
-                break;
-            }
-        }
-        self.import(keys, false, deadline).await.map(drop)
     }
 
     /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the

@@ -8,6 +8,7 @@ pub(crate) mod import;
 pub(crate) mod lock_queues;
 pub(crate) mod locks;
 pub(crate) mod mirror;
+pub(crate) mod raise_versions;
 pub(crate) mod read_through;
 pub(crate) mod resp_bridge;
 pub mod watch;

@@ -156,6 +156,10 @@ pub struct ClusterMetadata {
     /// above all versions that the lost entries may have used.
     #[serde(default)]
     pub version_floor: u64,
+    /// The key version at which every data group starts: the Unix time of the bootstrap, in microseconds.
+    /// `None` in a cluster that was bootstrapped before cluster version 4, whose groups start at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_version: Option<u64>,
     /// How far the cluster time is ahead of the meta group's time, in ms; see
     /// [`ClusterClock`](crate::ClusterClock). It only grows.
     #[serde(default)]
@@ -263,6 +267,7 @@ impl BootstrapPlan {
             slot_epochs: (1..=self.groups).map(|group| (group, 1)).collect(),
             removed_groups: BTreeSet::new(),
             version_floor: 0,
+            first_version: None,
             cluster_time_offset_ms: 0,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, defaults)]),

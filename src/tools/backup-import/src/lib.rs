@@ -30,6 +30,7 @@ mod redis_reader;
 mod source;
 pub mod target_reader;
 mod validate;
+pub mod versions;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -209,7 +210,7 @@ impl Importer<'_> {
         }
 
         backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
-        backup::raise_versions(session, &names).await?;
+        versions::raise_above_backup(session, &saved.head, &names).await?;
         backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
         dead_bindings::warn_about_tokens(session, &names).await;
 

@@ -51,6 +51,7 @@ const EXAMPLES: &[Example] = &[
     ("Write all databases as a dump that Redis loads", "quorate export --rdb dump.rdb"),
     ("Keep a Redis in step, as a way back", "quorate mirror --from 127.0.0.1:7070 --to redis://old.example.com:6379 --replace"),
     ("Mirror a namespace to another cluster", "quorate mirror --from eu.example.com:7070 --to us.example.com:7070 -n sessions"),
+    ("Prepare a mirror's standby for the clients", "quorate raise-versions --endpoint us.example.com:7070"),
     ("Create a full backup", "quorate backup create /var/backups/quorate"),
     ("Back up only the changes since the last full backup", "quorate backup create /var/backups/quorate --incremental"),
     ("List the backups", "quorate backup list /var/backups/quorate"),

@@ -8,7 +8,7 @@ use crate::{Cli, examples};
 pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
     ("Server", &["serve", "demo", "config"]),
     ("Keys", &["get", "set", "del", "incr", "ttl", "touch", "scan", "watch", "lock", "namespace"]),
-    ("Backup and migration", &["backup", "import", "export", "mirror"]),
+    ("Backup and migration", &["backup", "import", "export", "mirror", "raise-versions"]),
     ("Cluster", &["status", "node", "rebalance", "group", "slots", "operation", "plan"]),
     ("Security", &["token", "tls"]),
     ("Troubleshooting", &["doctor", "events", "hotkeys", "bigkeys", "slowlog", "log", "repair"]),
@@ -86,7 +86,7 @@ fn overview_template(root: &Command) -> String {
         text += &format!("\n{}\n", heading(title));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            text += &format!("  {:<12}{about}\n", command.get_name());
+            text += &format!("  {:<15}{about}\n", command.get_name());
         }
     }
     text + &format!("\n{}\n{{options}}{{after-help}}", heading("Global options"))

@@ -58,7 +58,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use futures_util::FutureExt as _;
-use quorate_backup_import::backup;
+use quorate_backup_import::{backup, versions};
 use quorate_cli_io::command_context::{ApiSession, GlobalArgs};
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output;
@@ -103,6 +103,8 @@ enum Subcommands {
     Lock(lock::LockArgs),
     /// Continuously mirror keys to another cluster, to Redis or to Kafka
     Mirror(mirror::MirrorArgs),
+    /// Raise versions and fencing tokens above those of another cluster, for a switch to a standby
+    RaiseVersions(versions::RaiseVersionsArgs),
     /// Back up and restore all keys, using a directory or an S3 bucket
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -225,6 +227,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
             let mut global = cli.global;
             global.endpoints.clear();
             run_with_session("mirror", global, mirror::run, args)
+        }
+        Subcommands::RaiseVersions(args) => {
+            run_with_session("raise-versions", cli.global, versions::run, args)
         }
         Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
         Subcommands::Export(args) => run_with_session("export", cli.global, export::run, args),

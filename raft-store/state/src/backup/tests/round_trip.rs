@@ -3,7 +3,7 @@
 
 use proptest::sample::{Index, select};
 use quorate_primitives::codec::Decoder;
-use quorate_primitives::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
+use quorate_primitives::limits::{RAISED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};
@@ -229,10 +229,10 @@ proptest! {
 fn a_backup_is_restored_after_an_import_of_the_largest_version() {
     let mut map = TtlMap::owning_all();
     apply(&mut map, set("k", Content::Octets));
-    let entry = entry_of(&map, &key("k")).map(|entry| Entry { version: IMPORTED_VERSION_MAX, ..entry });
+    let entry = entry_of(&map, &key("k")).map(|entry| Entry { version: RAISED_VERSION_MAX, ..entry });
     let keys = vec![CopiedKey { key: key("k"), entry, is_lock: false }];
     apply(&mut map, Command::Import(Import { replaces: true, keys }));
-    assert!(map.version() > IMPORTED_VERSION_MAX);
+    assert!(map.version() > RAISED_VERSION_MAX);
     assert_survives(&map);
 }
 

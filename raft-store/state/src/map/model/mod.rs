@@ -313,6 +313,10 @@ impl Model {
                 unreachable!("the model has no fill leases, and is never given this command")
             }
             Command::Verify(_) => Ok(Reply::Done),
+            Command::RaiseVersions(c) => {
+                self.version = self.version.max(c.version.min(1 << 52));
+                Ok(Reply::Done)
+            }
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)

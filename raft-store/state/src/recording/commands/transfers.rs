@@ -1,5 +1,7 @@
 //! The cases of the commands that bring keys into a group: slot migration, imports and staged values.
 
+use quorate_primitives::version::ClusterVersion;
+
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
@@ -72,6 +74,11 @@ fn slots_and_imports(cases: &mut Cases) {
     }
 
     cases.entry("twice", &[Command::SkipVersions(SkipVersions), Command::SkipVersions(SkipVersions)]);
+    if cases.version >= ClusterVersion::V4 {
+        for (name, version) in [("lower", 1), ("higher", START_UNIX_MS * 1000), ("capped", u64::MAX)] {
+            cases.entry(name, &[Command::RaiseVersions(RaiseVersions { version })]);
+        }
+    }
     cases.entry("changes nothing", &[Command::Verify(Verify { id: 7 })]);
 }
 

@@ -45,6 +45,7 @@ use crate::functions::load_library;
 use crate::limits::BACKUP_SCHEDULE_TIMEOUT;
 use crate::print_result;
 use crate::target_reader::ImportTarget;
+use crate::versions::raise_above_backup;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
@@ -466,7 +467,7 @@ async fn restore(
     let mut sender = KeySender::new(&session, replaces, options.rate);
     let result = async {
         create_namespaces(&session, &mut sender, &head, only).await?;
-        raise_versions(&session, &names).await?;
+        raise_above_backup(&session, &head, &names).await?;
         // Deleting first frees the memory that the restored keys may need.
         if options.exact {
             comparison.delete_extra(&mut sender).await?;
@@ -661,20 +662,6 @@ pub(crate) async fn create_namespaces(
     }
 
     Ok(())
-}
-
-/// Raises the versions that this cluster assigns to writes, so that no ETag from the backup's cluster
-/// matches a value in this cluster.
-pub(crate) async fn raise_versions(
-    session: &ApiSession,
-    names: &BTreeMap<NamespaceId, String>,
-) -> Result<(), Failure> {
-    // All namespaces share the version counters, so one request for a namespace that the user may write is
-    // enough.
-    let namespace = names.values().next().map_or(NAMESPACE_DEFAULT, String::as_str);
-    let path = format!("/v1/import/{}/versions", encode(namespace.as_bytes()));
-    let request = ApiRequest::new(Method::POST, path).idempotent();
-    session.client.inner().call(&request).await.map(drop).map_err(write_failed)
 }
 
 fn storage_failure(failure: BackupStorageError) -> Failure {
