@@ -182,6 +182,9 @@ pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
 /// with a larger version is still imported. If it were refused, one import that takes the counter to this
 /// limit would make every later backup impossible to restore.
 pub const RAISED_VERSION_MAX: u64 = 1 << 52;
+/// The number of history marks that a group keeps. A full backup whose mark was dropped cannot be the base of
+/// an incremental backup.
+pub const HISTORY_MARKS_MAX: usize = 256;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
 /// The largest frame of a backup that a reader accepts, in bytes before compression. Pages are far smaller,

@@ -77,6 +77,12 @@ pub(crate) enum AdminRequest {
         /// For an incremental backup, the versions up to which its base already contains the entries.
         base_versions: Vec<SavedSlots>,
     },
+    /// Leaves the mark of a full backup in a group that the node leads, and returns the mark's version. It
+    /// needs cluster version 4.
+    MarkHistory {
+        group: GroupId,
+        id: u64,
+    },
     /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
     TestBackupLocation {
         location: String,

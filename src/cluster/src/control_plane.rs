@@ -246,6 +246,9 @@ impl ControlPlane {
             AdminRequest::Checkpoint { group, id, cut, base_versions } => {
                 json_response(&self.backups.checkpoint_local(group, id, cut, base_versions).await?)
             }
+            AdminRequest::MarkHistory { group, id } => {
+                json_response(&self.backups.mark_history_local(group, id).await?)
+            }
             AdminRequest::TestBackupLocation { location, file } => {
                 json_response(&self.backups.test_location_local(&location, &file).await)
             }

@@ -353,6 +353,9 @@ pub const CHECKPOINT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of backup pages that are read ahead of the client.
 pub const BACKUP_PAGES_AHEAD: usize = 4;
 
+/// The random bits in the id of a backup's history marks. With more, a JSON parser could round the id.
+pub(crate) const BACKUP_MARK_ID_BITS: u32 = 53;
+
 /// How often a node checks whether a scheduled backup is due.
 pub const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -130,6 +130,7 @@ fn admin_requests(recording: &mut Recording) {
             json!({"Frequencies": {"group": 1, "chunk": frequencies()}}),
             json!({"PauseLog": {"group": 1, "id": 2, "ms": 3}}),
             json!({"Checkpoint": {"group": 1, "id": 2, "cut": cut, "base_versions": base_versions}}),
+            json!({"MarkHistory": {"group": 1, "id": 2}}),
             json!({"TestBackupLocation": {"location": "backups", "file": "test"}}),
             json!({"History": {"known": {"1": [2, 3]}}}),
             json!({"KeyAccesses": {"position": 1}}),
@@ -270,7 +271,9 @@ fn backups(recording: &mut Recording) {
     let paused = json!({"index": 1, "version": 2, "prepared": [[[3, 4], [5]]], "commit_records": [[6, 7]]});
     let info = json!({"node": 1, "slots": [[2, 3]], "version": 4, "keys": 5, "namespace_epoch": 6});
     recording.json::<PausedGroup>("ADMIN response to PauseLog", &[paused]);
-    recording.json::<Option<CheckpointInfo>>("ADMIN response to Checkpoint", &[info]);
+    let mut marked = info.clone();
+    marked["marks"] = json!([{"id": 7, "version": 8}]);
+    recording.json::<Option<CheckpointInfo>>("ADMIN response to Checkpoint", &[info, marked]);
 
     recording.binary::<PageRequest>("backup page request", &[json!({"from": 1, "last": 300, "number": 3})]);
     let page =

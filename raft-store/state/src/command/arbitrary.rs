@@ -178,6 +178,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
             Command::SkipVersions(SkipVersions),
             Command::RaiseVersions(super::RaiseVersions { version: 20 }),
             Command::RaiseVersions(super::RaiseVersions { version: 1 << 51 }),
+            Command::MarkHistory(super::MarkHistory { id: 7 }),
             Command::Verify(super::Verify { id: 7 }),
         ]),
         2 => invalidations(),

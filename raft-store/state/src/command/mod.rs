@@ -34,6 +34,7 @@ mod if_then_else;
 mod incr;
 mod invalidate;
 mod lock;
+mod mark_history;
 mod migration;
 mod move_element;
 mod move_member;
@@ -89,6 +90,7 @@ pub use if_then_else::Branch;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
 pub use lock::{AcquireLock, Fence, LockValue, ReleaseLock};
+pub use mark_history::{HistoryMark, MarkHistory};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
@@ -232,6 +234,8 @@ commands! {
     SkipVersions,
     /// Raise the version counter above the versions of another cluster.
     RaiseVersions,
+    /// Leave a mark by which an incremental backup recognises the history of its base.
+    MarkHistory,
     /// Mark the log entry after which every replica hashes its state, for a consistency check.
     Verify,
     /// Settle the outcome of a proposal (one attempt to execute commands) whose reply was lost.

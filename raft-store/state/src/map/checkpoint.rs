@@ -8,9 +8,15 @@
 use quorate_primitives::time::GroupTime;
 
 use super::{OverdueTxn, TtlMap};
-use crate::command::TxnId;
+use crate::command::{HistoryMark, TxnId};
 
 impl TtlMap {
+    /// Returns the marks of the latest full backups, oldest first. This state continues what each of them
+    /// saw.
+    pub fn history_marks(&self) -> &[HistoryMark] {
+        &self.keyspace.header().history_marks
+    }
+
     /// Returns the transactions that are prepared here or have a commit record, whatever their age.
     pub fn unfinished_txns(&self) -> Vec<OverdueTxn> {
         self.txns.overdue(GroupTime::MAX)

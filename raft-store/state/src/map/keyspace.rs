@@ -40,7 +40,7 @@ use super::{
     Slots, SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
 };
 use crate::collection::Collection;
-use crate::command::Content;
+use crate::command::{Content, HistoryMark};
 
 /// If at most 1/N of the expiry index is removed, items are removed individually instead of rebuilding the
 /// index.
@@ -113,6 +113,8 @@ pub(crate) struct MapHeader {
     pub(crate) epoch: u64,
     pub(crate) owned: SlotSet,
     pub(crate) namespaces: Arc<NamespaceTable>,
+    /// See [`TtlMap::history_marks`](super::TtlMap::history_marks).
+    pub(crate) history_marks: Arc<[HistoryMark]>,
 }
 
 impl MapHeader {
@@ -405,6 +407,10 @@ impl Keyspace {
     pub(crate) fn skip_to_version(&mut self, version: u64) {
         assert!(version >= self.header.version, "invariant 7: a version is never used twice");
         self.header.version = version;
+    }
+
+    pub(crate) fn set_history_marks(&mut self, marks: Arc<[HistoryMark]>) {
+        self.header.history_marks = marks;
     }
 
     /// Replaces the namespace table, which includes the TTL policies. Existing keys keep their expiry times

@@ -14,13 +14,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
-use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::limits::{HISTORY_MARKS_MAX, SNAPSHOT_CHUNK_BYTES};
 use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
 use quorate_primitives::version::ClusterVersion;
 
 use crate::chunk::detached::DetachedValues;
 use crate::chunk::{ValueAssembler, ValueWriter};
+use crate::command::HistoryMark;
 use crate::map::{
     FrozenMap, IncomingMigration, InvalidationTable, MapHeader, Sessions, SlotSet, StagedValues,
     Transactions, invalidated, put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
@@ -171,6 +172,11 @@ fn encode(
     put_value(&mut out, &*head.namespaces);
     put_invalidated(&mut out, invalidations);
     put_value(&mut out, &(state_chunks, values));
+
+    // Only a group at cluster version 4 has marks, so the header of an earlier version ends here.
+    if !head.history_marks.is_empty() {
+        put_value(&mut out, &head.history_marks.to_vec());
+    }
     out
 }
 
@@ -201,8 +207,19 @@ fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
     head.namespaces = Arc::new(input.value()?);
     let invalidations = invalidated(&mut input)?;
     let counts = input.value()?;
+    if input.remaining() > 0 {
+        head.history_marks = history_marks(&mut input)?;
+    }
     input.finish()?;
     Ok((Header { head, keys, removed, incoming, invalidations, ..Header::default() }, counts))
+}
+
+fn history_marks(input: &mut Decoder) -> Result<Arc<[HistoryMark]>, DecodeError> {
+    let marks: Vec<HistoryMark> = input.value()?;
+    if !(1..=HISTORY_MARKS_MAX).contains(&marks.len()) {
+        return Err(DecodeError::Invalid("number of history marks"));
+    }
+    Ok(marks.into())
 }
 
 /// Reads the tombstone version of each slot. `newest` is the version of the map.

@@ -11,6 +11,7 @@ use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::slot::Slot;
 use quorate_state::backup::{BackupPage, PageWriter};
+use quorate_state::command::HistoryMark;
 use quorate_state::map::{Position, SlotSpan, TtlMap};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,9 @@ pub(crate) struct CheckpointInfo {
     /// The group's namespace epoch, a counter that increases with every change of any namespace. All
     /// checkpoints of a backup must have the same.
     pub(crate) namespace_epoch: u64,
+    /// The marks of the full backups whose history the checkpoint continues.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) marks: Vec<HistoryMark>,
 }
 
 /// The cursor of a page: its start position and the last slot to include.

@@ -5,10 +5,12 @@
 //!    copy-on-write, and resumes. If no log has grown, all groups had these states at one moment between
 //!    the two steps. Otherwise both steps are repeated. This check alone guarantees consistency. The pause
 //!    only helps the check to pass while clients are writing.
-//! 3. **Read.** Pages are streamed in slot order, one group at a time.
+//! 3. **Mark.** A full backup leaves a mark in each group, without which no incremental backup builds on it.
+//! 4. **Read.** Pages are streamed in slot order, one group at a time.
 
 pub(crate) mod checkpoint;
 pub(crate) mod cut;
+mod history_marks;
 mod location_test;
 mod schedule;
 
@@ -126,7 +128,8 @@ impl Backups {
         }
     }
 
-    /// Starts a backup, which is incremental if `since` is the header of a full backup.
+    /// Starts a backup. It is incremental if `since` is the header of a full backup whose history the cluster
+    /// continues, and full otherwise.
     ///
     /// # Errors
     /// If a group has no leader, or the base backup comes from another cluster.
@@ -135,15 +138,40 @@ impl Backups {
         since: Option<BackupHead>,
         deadline: Instant,
     ) -> Result<BackupStream> {
-        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         if let Some(since) = &since {
+            let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
             check_base(since, &metadata.cluster_id)?;
+
+            let (head, checkpoint) = self.begin(&since.versions, deadline).await?;
+            if history_marks::continues(&checkpoint.groups, since) {
+                return Ok(checkpoint.into_stream(&BackupHead { based_on: Some(since.id.clone()), ..head }));
+            }
         }
 
-        let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
+        let (head, checkpoint) = self.begin(&[], deadline).await?;
+        let marks = self.mark_histories(&checkpoint.groups).await;
+        Ok(checkpoint.into_stream(&BackupHead { marks, refused_base: since.map(|since| since.id), ..head }))
+    }
+
+    /// Starts a full backup that will be the base of no other, such as one that is converted to a dump. It
+    /// leaves no mark in the groups.
+    ///
+    /// # Errors
+    /// If a group has no leader.
+    pub async fn start_copy(self: &Arc<Self>, deadline: Instant) -> Result<BackupStream> {
+        let (head, checkpoint) = self.begin(&[], deadline).await?;
+        Ok(checkpoint.into_stream(&head))
+    }
+
+    /// Checkpoints the cluster, and describes it in a header that refers to no other backup.
+    async fn begin(
+        self: &Arc<Self>,
+        base_versions: &[SavedSlots],
+        deadline: Instant,
+    ) -> Result<(BackupHead, ClusterCheckpoint)> {
+        self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
-        checkpoint.check_continues(base_versions)?;
         let metadata = &checkpoint.metadata;
 
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
@@ -160,7 +188,9 @@ impl Backups {
             cluster_id: metadata.cluster_id.clone(),
             taken_ms: wall_ms(),
             meta_time: self.storage.time_of(META_GROUP),
-            based_on: since.map(|since| since.id),
+            based_on: None,
+            refused_base: None,
+            marks: Vec::new(),
             stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
             namespaces: namespaces.collect(),
             libraries: libraries
@@ -180,12 +210,7 @@ impl Backups {
                 })
                 .collect(),
         };
-
-        let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
-        task::spawn(async move { checkpoint.read(&pages).await });
-        let writer = BackupWriter::default();
-        let head = Some(json(&head));
-        Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
+        Ok((head, checkpoint))
     }
 
     /// Checkpoints all groups, retrying until the checkpoints show one moment.
@@ -333,10 +358,10 @@ impl Backups {
         };
         let (map, version) = blocking::compute(move || map.into_checkpoint(|id| cut.has_committed(id))).await;
 
-        // The next incremental backup relies on these versions, so they must survive a power loss. If a
-        // namespace acknowledges writes before they are synced, or this node's metadata cannot rule that
-        // out, commit a tick, which makes all earlier entries durable. Otherwise write nothing, so that a
-        // cluster with full disks can still be backed up.
+        // A backup must contain no write that a power loss can take from the cluster. If a namespace
+        // acknowledges writes before they are synced, or this node's metadata cannot rule that out, commit a
+        // tick, which makes all earlier entries durable. Otherwise write nothing, so that a cluster with full
+        // disks can still be backed up.
         let namespace_epoch = map.namespaces().epochs.latest();
         let metadata = self.metadata.get().filter(|own| own.namespace_epochs.latest() == namespace_epoch);
         if metadata.is_none_or(|metadata| metadata.defers_syncs()) {
@@ -349,6 +374,7 @@ impl Backups {
             version,
             keys: map.stats().keys,
             namespace_epoch,
+            marks: map.history_marks().to_vec(),
         };
         self.storage
             .views
@@ -393,24 +419,16 @@ fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
 }
 
 impl ClusterCheckpoint {
-    /// Refuses a base backup that is ahead of the cluster, as after a rollback of a data directory. An
-    /// incremental backup has only the entries above the base's versions, so it would omit the latest writes.
-    fn check_continues(&self, base_versions: &[SavedSlots]) -> Result<()> {
-        for SlotRange { first, last, group } in self.spans() {
-            let version = self.groups[&group].version;
-            let mut overlapping =
-                base_versions.iter().filter(|base| base.first <= last && first <= base.last);
-
-            if let Some(base) = overlapping.find(|base| base.version > version) {
-                let detail = format!(
-                    "the base backup has version {}, but group {group} is only at version {version}, as after a \
-                     rollback of its data; take a full backup",
-                    base.version
-                );
-                return Err(Error::of_read(ErrorKind::Conflict, detail));
-            }
+    /// Starts to read the pages, and returns them after `head`.
+    fn into_stream(self, head: &BackupHead) -> BackupStream {
+        let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
+        task::spawn(async move { self.read(&pages).await });
+        BackupStream {
+            writer: BackupWriter::default(),
+            head: Some(json(head)),
+            pages: Some(receiver),
+            keys: 0,
         }
-        Ok(())
     }
 
     /// Returns the slot ranges of all groups, sorted by slot.

@@ -89,12 +89,8 @@ impl Backups {
             }
         };
 
-        // If the cluster refuses the base because it does not fit the data, take a full backup instead.
-        let start = |base| self.start(base, Instant::now() + REQUEST_TIMEOUT_DEFAULT);
-        let backup_stream = match start(since.map(|full| full.head)).await {
-            Err(error) if error.kind == ErrorKind::Conflict => start(None).await,
-            started => started,
-        };
+        let backup_stream =
+            self.start(since.map(|full| full.head), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });

@@ -71,7 +71,15 @@ pub fn check_order(backups: &[StoredBackup], cluster_id: &str) -> Result<(), Unk
     let mut own = backups.iter().filter(|backup| backup.head.cluster_id == cluster_id);
     let Some(mut latest) = own.next() else { return Ok(()) };
 
+    // A backup was taken after the base that it has refused, however close their times are.
+    let mut refusals: BTreeMap<&str, &StoredBackup> = refusal(latest).into_iter().collect();
+
     for backup in own {
+        if let Some(later) = refusals.get(backup.head.id.as_str()) {
+            return Err(UnknownOrder { later: later.name.clone(), earlier: backup.name.clone() });
+        }
+        refusals.extend(refusal(backup));
+
         // Two nodes that take backups at the same moment can read slightly different times of the meta group.
         if latest.head.meta_time.ms_since(backup.head.meta_time) > CLOCK_SKEW_MS_MAX {
             return Err(UnknownOrder { later: latest.name.clone(), earlier: backup.name.clone() });
@@ -81,6 +89,11 @@ pub fn check_order(backups: &[StoredBackup], cluster_id: &str) -> Result<(), Unk
         }
     }
     Ok(())
+}
+
+/// Returns the id of the base that a backup has refused, with that backup.
+fn refusal(backup: &StoredBackup) -> Option<(&str, &StoredBackup)> {
+    Some((backup.head.refused_base.as_deref()?, backup))
 }
 
 /// Returns whether `taken_ms` of the backup at `index` may come from a wrong clock. That is so if it is in
@@ -161,6 +174,8 @@ mod tests {
             taken_ms: UnixTime::from_ms(wall_hour * HOUR_MS),
             meta_time: GroupTime::from_ms(meta_hour * HOUR_MS),
             based_on: None,
+            refused_base: None,
+            marks: Vec::new(),
             stored_keys: 0,
             namespaces: BTreeMap::new(),
             libraries: Vec::new(),
@@ -251,6 +266,16 @@ mod tests {
         let unknown = UnknownOrder { later: "after".into(), earlier: "before".into() };
         assert_eq!(expired(&all, "c1", &BackupSchedule::default()), Err(unknown));
         assert_eq!(check_order(&all, "c2"), Ok(()));
+    }
+
+    #[test]
+    fn rollback_is_noticed_within_the_tolerated_skew_if_the_base_was_refused() {
+        for (version, is_known) in [(2, false), (301, true)] {
+            let mut all = [backup("before", 300, 2, 2), backup("after", version, 2, 2)];
+            all[1].head.refused_base = Some("before".into());
+            sort(&mut all);
+            assert_eq!(check_order(&all, "c1").is_ok(), is_known, "at version {version}");
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod writer;
 use std::collections::BTreeMap;
 
 use quorate_config::namespace::NamespaceSettings;
+use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{GroupTime, UnixTime};
@@ -74,6 +75,14 @@ pub struct BackupHead {
     /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub based_on: Option<String>,
+    /// For a full backup that was requested as an incremental one, the id of the earlier backup that could
+    /// not be its base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused_base: Option<String>,
+    /// The marks that a full backup has left in the groups. It can be the base of an incremental backup only
+    /// if it has marks, and while the groups have them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub marks: Vec<SavedMark>,
     /// The number of keys that the cluster stored at that time, for progress reports. The backup may contain
     /// fewer, because it omits expired keys.
     #[serde(default)]
@@ -98,6 +107,19 @@ pub struct SavedSlots {
     #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 16383))]
     pub last: Slot,
     /// The highest version of any entry in these slots.
+    pub version: u64,
+}
+
+/// The mark that a full backup has left in the history of a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SavedMark {
+    /// The group.
+    #[cfg_attr(feature = "openapi", schema(value_type = u32))]
+    pub group: GroupId,
+    /// A random number.
+    pub id: u64,
+    /// The group's version at the mark.
     pub version: u64,
 }
 

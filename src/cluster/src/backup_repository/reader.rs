@@ -125,8 +125,8 @@ impl OpenBackup {
 
 impl BackupStorage {
     /// Returns the full backup on which a cluster's next incremental backup can be based: its newest full
-    /// backup in `all`, if that was taken at `since_ms` or later, in the meta group's time. Verifies all its
-    /// checksums, because an incremental backup is useless without an intact base.
+    /// backup in `all`, if that has marks and was taken at `since_ms` or later, in the meta group's time.
+    /// Verifies all its checksums, because an incremental backup is useless without an intact base.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.
@@ -136,8 +136,7 @@ impl BackupStorage {
         cluster_id: &str,
         since_ms: GroupTime,
     ) -> BackupResult<Option<StoredBackup>> {
-        // An unknown order indicates that a data directory was rolled back. A base from before the rollback
-        // has other values under the same versions, so it must not be used.
+        // An unknown order indicates that a data directory was rolled back, so the newest backup is unknown.
         if super::check_order(&all, cluster_id).is_err() {
             return Ok(None);
         }
@@ -146,7 +145,8 @@ impl BackupStorage {
         let newest = all
             .into_iter()
             .rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
-        let Some(base) = newest.filter(|base| base.head.meta_time >= since_ms) else { return Ok(None) };
+        let is_usable = |base: &StoredBackup| !base.head.marks.is_empty() && base.head.meta_time >= since_ms;
+        let Some(base) = newest.filter(is_usable) else { return Ok(None) };
         let mut file = OpenBackup::new(self, &base.name).await?;
         while file.packed_page().await?.is_some() {}
         Ok(Some(base))

@@ -58,6 +58,8 @@ impl Source {
             taken_ms: UnixTime::from_ms(taken_ms),
             meta_time: GroupTime::from_ms(taken_ms),
             based_on: since.map(|since| since.id.clone()),
+            refused_base: None,
+            marks: Vec::new(),
             stored_keys: 0,
             namespaces: BTreeMap::new(),
             libraries: Vec::new(),

@@ -52,7 +52,8 @@ pub(super) fn routes() -> Vec<HttpRoute> {
             .named("backUp", "Stream a point-in-time backup of all keys")
             .details(
                 "If the request body is the header of a full backup, the response is an incremental backup \
-                 relative to it.",
+                 relative to it. It is a full backup if the cluster cannot prove that it continues that backup's \
+                 history, as after a rollback of its data.",
             )
             .response(200, "The backup", &[], &[OCTETS])
             .errors(&[Conflict, OperationRunning]),

@@ -85,7 +85,7 @@ impl Backups {
 
 /// Returns the contents of a backup, or `None` if it has failed.
 pub(crate) async fn take_backup(node: &ClusterNode, timeout: Duration) -> Option<BTreeMap<Key, Entry>> {
-    let mut backup = node.backups().start(None, Instant::now() + timeout).await.ok()?;
+    let mut backup = node.backups().start_copy(Instant::now() + timeout).await.ok()?;
     let mut reader = BackupReader::default();
     let mut pages = PageReader::default();
     let mut entries = BTreeMap::new();

@@ -313,6 +313,7 @@ impl Model {
                 unreachable!("the model has no fill leases, and is never given this command")
             }
             Command::Verify(_) => Ok(Reply::Done),
+            Command::MarkHistory(_) => Ok(Reply::Length(self.version)),
             Command::RaiseVersions(c) => {
                 self.version = self.version.max(c.version.min(1 << 52));
                 Ok(Reply::Done)

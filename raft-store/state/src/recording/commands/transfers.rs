@@ -78,6 +78,7 @@ fn slots_and_imports(cases: &mut Cases) {
         for (name, version) in [("lower", 1), ("higher", START_UNIX_MS * 1000), ("capped", u64::MAX)] {
             cases.entry(name, &[Command::RaiseVersions(RaiseVersions { version })]);
         }
+        cases.entry("twice", &[7, 8].map(|id| Command::MarkHistory(MarkHistory { id })));
     }
     cases.entry("changes nothing", &[Command::Verify(Verify { id: 7 })]);
 }

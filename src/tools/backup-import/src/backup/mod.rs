@@ -250,6 +250,13 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
         warn("There is no usable full backup of this cluster, so this one is a full backup.");
     }
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
+    if saved.head.refused_base.is_some() {
+        warn(
+            "The cluster cannot prove that it continues the last full backup, as after a rollback of its data, so \
+             this one is a full backup.",
+        );
+    }
+
     let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
     let took = started.elapsed().as_secs_f64();
     let keys = plural(saved.keys, "key");

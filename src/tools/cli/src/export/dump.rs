@@ -60,7 +60,7 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
         kept_free_bytes: config.host.withheld_bytes
             + config.disk_plan().resume_bytes.max(config.disk_plan().kept_free_bytes),
     };
-    let mut backup = node.backups().start(None, Instant::now() + node.request_timeout()).await?;
+    let mut backup = node.backups().start_copy(Instant::now() + node.request_timeout()).await?;
     loop {
         let frame = backup.next().await.context("the backup has no end")?;
         let (same, omitted) =
