@@ -144,7 +144,7 @@ def test_import_of_a_full_dump(testbed, limit_mib, nodes, size):
         hosts.cluster.start()
     else:
         hosts.cluster.start()
-        first.cli("import", redis.dump)
+        first.cli("import", redis.dump, "--allow-eviction")
     assert call(first.resp, "DBSIZE") * size > hosts.memory_max() // 2
     hosts.end_phase("import")
     hosts.report()

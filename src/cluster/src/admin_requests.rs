@@ -9,6 +9,7 @@ use quorate_config::online::Capacity;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::UnixTime;
 use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
@@ -60,6 +61,11 @@ pub(crate) enum AdminRequest {
     Frequencies {
         group: GroupId,
         chunk: FrequencyChunk,
+    },
+    /// Returns how many ms ago a group that the node leads last needed an eviction that could take keys of
+    /// the namespace, or `None`. It is sent only to nodes with a build of version 4 or later.
+    LastEviction {
+        namespace: NamespaceId,
     },
     /// Pauses a group's log at its leader for at most `ms`, for a backup, and returns a `PausedGroup`.
     PauseLog {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_api::error::Result;
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
@@ -166,6 +167,12 @@ impl ClusterNode {
     /// Returns the reports of hot and big keys.
     pub fn key_reports(&self) -> &KeyReports {
         &self.control.key_reports
+    }
+
+    /// Returns whether the cluster has exceeded a quota after `since`, for which it has evicted or will evict
+    /// keys that may be in `namespace`. It queries the other nodes, unless the namespace never evicts.
+    pub async fn has_evicted(&self, namespace: NamespaceId, since: Instant) -> bool {
+        self.control.quotas.has_evicted(namespace, since).await
     }
 
     /// Returns the latest slow requests of all nodes, newest first, and the nodes that did not respond.

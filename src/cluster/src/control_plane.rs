@@ -239,6 +239,9 @@ impl ControlPlane {
             AdminRequest::Frequencies { group, chunk } => {
                 json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
             }
+            AdminRequest::LastEviction { namespace } => {
+                json_response(&self.quotas.ms_since_eviction(namespace))
+            }
 
             AdminRequest::PauseLog { group, id, ms } => {
                 json_response(&self.backups.pause_local(group, id, Duration::from_millis(ms)).await?)

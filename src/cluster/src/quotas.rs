@@ -5,16 +5,21 @@
 //! reports the followers' reads to the leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_group::{FrequencyChunk, Group};
+use quorate_api::types::NodeView;
+use quorate_group::{FrequencyChunk, Group, MemoryShare};
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
+use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::memory_shares::MemoryShares;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::task;
-use tokio::time::timeout;
+use quorate_primitives::version::ClusterVersion;
+use tokio::time::{Instant, timeout};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
@@ -38,28 +43,16 @@ impl Quotas {
         let this = &*self;
 
         for iteration in 0.. {
-            let metadata = self.metadata.get();
-            if let Some(metadata) = &metadata {
+            if let Some(metadata) = &self.metadata.get() {
                 self.requests.writer.admission.rates.set(metadata.rates());
                 self.node.read_through().configure(metadata);
             }
 
-            let memory_max = self.requests.writer.admission.memory_limits();
-            let shares = metadata.as_deref().map(|metadata| MemoryShares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
-            let used = self.requests.writer.admission.group_bytes.lock().clone();
-            let quotas = shares.map(|shares| shares.local_quotas(&groups, used)).unwrap_or_default();
-
-            let enforcements = groups.iter().map(|group| {
-                // A group without slots has no share of memory. Keeping its previous share would be wrong
-                // when slots next migrate to it.
-                let share =
-                    quotas.iter().find(|(other, _)| other.id() == group.id()).map(|(_, share)| *share);
-                async move {
-                    // Under constant writes a group never finishes evicting, and must not block the others.
-                    let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(share)).await;
-                    this.report_reads(group).await;
-                }
+            let enforcements = self.shares_of(&groups).into_iter().map(|(group, share)| async move {
+                // Under constant writes a group never finishes evicting, and must not block the others.
+                let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(share)).await;
+                this.report_reads(&group).await;
             });
             let enforcements: Vec<_> = enforcements.collect();
 
@@ -74,6 +67,63 @@ impl Quotas {
                 _ = limits_changed.changed() => {}
             }
         }
+    }
+
+    /// Divides the memory among this node's groups, by what they use now. A group without slots has no share.
+    /// Keeping its previous one would be wrong when slots next migrate to it.
+    fn shares_of(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, Option<MemoryShare>)> {
+        let admission = &self.requests.writer.admission;
+        let memory_max = admission.memory_limits();
+        let used = admission.group_bytes.lock().clone();
+        let quotas = self
+            .metadata
+            .get()
+            .map(|metadata| MemoryShares::of(&metadata, &memory_max).local_quotas(groups, used))
+            .unwrap_or_default();
+
+        let share_of = |group: &Group| {
+            quotas.iter().find(|(other, _)| other.id() == group.id()).map(|(_, share)| *share)
+        };
+        groups.iter().map(|group| (group.clone(), share_of(group))).collect()
+    }
+
+    /// Returns whether any group has needed an eviction after `since` that could take keys of `namespace`.
+    /// Nodes that do not respond are left out.
+    pub(crate) async fn has_evicted(&self, namespace: NamespaceId, since: Instant) -> bool {
+        let Some(metadata) = self.metadata.get() else { return false };
+        if !metadata.eviction_of(namespace).can_evict(true) {
+            return false;
+        }
+
+        let mut nodes: Vec<_> =
+            metadata.nodes.keys().copied().filter(|&node| self.storage.is_alive(node)).collect();
+        if self.storage.cluster_version() < ClusterVersion::V4 {
+            // Only the nodes that already run a build of version 4 know the request.
+            let views =
+                self.admin.call_nodes::<NodeView>(nodes, &AdminRequest::Node, ADMIN_RPC_TIMEOUT).await;
+            let upgraded =
+                views.into_values().filter(|view| view.protocol_version >= Some(ClusterVersion::V4.0));
+            nodes = upgraded.map(|view| view.id).collect();
+        }
+
+        let request = AdminRequest::LastEviction { namespace };
+        let agos_ms = self.admin.call_nodes::<Option<u64>>(nodes, &request, ADMIN_RPC_TIMEOUT).await;
+        agos_ms.into_values().flatten().any(|ago_ms| Duration::from_millis(ago_ms) <= since.elapsed())
+    }
+
+    /// Returns how long ago a group that this node leads last needed an eviction that could take keys of
+    /// `namespace`.
+    pub(crate) fn ms_since_eviction(&self, namespace: NamespaceId) -> Option<u64> {
+        // A group that has borrowed memory must evict once the others need it. The background task would find
+        // that out only after the writes that have caused it were acknowledged.
+        let groups: Vec<_> = self.storage.data_groups().collect();
+        for (group, share) in self.shares_of(&groups) {
+            group.quotas().set_share(share);
+        }
+
+        let led = groups.iter().filter(|group| group.leads());
+        let last = led.filter_map(|group| group.quotas().last_eviction(namespace)).max()?;
+        Some(last.elapsed().as_millis() as u64)
     }
 
     /// Background task that frees the memory of keys that were invalidated by a tag.

@@ -128,6 +128,7 @@ fn admin_requests(recording: &mut Recording) {
             json!({"Addresses": addresses()}),
             json!({"Reads": {"group": 1, "report": {"7": [2], "8": null}}}),
             json!({"Frequencies": {"group": 1, "chunk": frequencies()}}),
+            json!({"LastEviction": {"namespace": 1}}),
             json!({"PauseLog": {"group": 1, "id": 2, "ms": 3}}),
             json!({"Checkpoint": {"group": 1, "id": 2, "cut": cut, "base_versions": base_versions}}),
             json!({"MarkHistory": {"group": 1, "id": 2}}),

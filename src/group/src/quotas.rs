@@ -7,6 +7,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_primitives::key::NamespaceId;
 use quorate_state::command::decode_commands;
 use tokio::time::Instant;
 
@@ -27,11 +28,22 @@ impl ReplicaQuotas {
         Self { leadership, batcher, growth_base: AtomicU64::new(0) }
     }
 
+    /// Sets the group's share of memory.
+    pub fn set_share(&self, share: Option<MemoryShare>) {
+        self.leadership.applied.evictor.set_share(share, &self.leadership.map.read());
+    }
+
+    /// Returns when a quota last needed an eviction that could take keys of `namespace`.
+    pub fn last_eviction(&self, namespace: NamespaceId) -> Option<Instant> {
+        self.leadership.applied.evictor.last_eviction(&self.leadership.map.read(), namespace)
+    }
+
     /// Sets the group's share of memory, and evicts keys until all quotas are met, even if there are no
     /// writes.
     pub async fn enforce(&self, share: Option<MemoryShare>) {
+        self.set_share(share);
+
         let evictor = &self.leadership.applied.evictor;
-        evictor.set_share(share, &self.leadership.map.read());
         let evicted = || self.leadership.map.read().stats().evicted_total;
         let mut before = None;
         // A group that has nothing to evict must not append entries, or its log would grow while it is idle.

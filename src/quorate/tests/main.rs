@@ -16,6 +16,7 @@ mod graceful_shutdown;
 mod http;
 mod idempotency_budget;
 mod import;
+mod import_capacity;
 mod incremental_backup;
 mod invalid_values;
 mod json_output;

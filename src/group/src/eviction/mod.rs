@@ -316,6 +316,8 @@ pub(crate) struct Evictor {
     is_over: AtomicBool,
     /// The result of [`Self::is_far_over`].
     is_far_over: AtomicBool,
+    /// When each quota was last seen to need an eviction: a namespace's, or `None` for the group's.
+    exceeded_at: Mutex<BTreeMap<Option<NamespaceId>, Instant>>,
     /// The exceeded quotas for which the last search found no evictable key: a namespace's, or `None` for the
     /// group's.
     stuck: Mutex<BTreeSet<Option<NamespaceId>>>,
@@ -393,6 +395,9 @@ impl Evictor {
 
         let overhead = self.bytes();
         let excesses = quotas.excesses(map, overhead);
+        for (quota, _) in &excesses {
+            self.exceeded_at.lock().insert(*quota, Instant::now());
+        }
 
         // A group that is over its quota, but has no excess to evict for it, has reached its eviction floor.
         let is_at_floor =
@@ -406,6 +411,17 @@ impl Evictor {
         self.checked_batch_bytes_min.store(quotas.checked_batch_bytes_min(), Ordering::Relaxed);
         self.has_full_namespace.store(quotas.has_full_namespace(map, &stuck), Ordering::Relaxed);
         self.is_far_over.store(excesses.iter().any(is_far), Ordering::Relaxed);
+    }
+
+    /// Returns when a quota last needed an eviction that could take keys of `namespace`. That includes an
+    /// eviction that is still to come, but neither that of idle keys, nor one for another namespace's quota.
+    pub(crate) fn last_eviction(&self, map: &TtlMap, namespace: NamespaceId) -> Option<Instant> {
+        self.check_quotas(map);
+        let has_ttl = map.quota_usage(namespace).expiring > 0;
+        let is_evictable = self.quotas_of(map).eviction_of(namespace).can_evict(has_ttl);
+
+        let exceeded_at = self.exceeded_at.lock();
+        exceeded_at.get(&None).filter(|_| is_evictable).max(exceeded_at.get(&Some(namespace))).copied()
     }
 
     pub(crate) fn is_over(&self) -> bool {

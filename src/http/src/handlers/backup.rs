@@ -21,6 +21,7 @@ use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::mirror::NamespaceWrite;
 use crate::AppState;
@@ -44,6 +45,9 @@ struct ImportedView {
     existing: u64,
     /// The size limit for string values on this node, in bytes.
     value_bytes_max: u64,
+    /// Whether the memory or the namespace's quota was exceeded during the request, so that keys of the
+    /// namespace may be evicted.
+    evicted: bool,
 }
 
 pub(super) fn routes() -> Vec<HttpRoute> {
@@ -181,7 +185,11 @@ async fn import(
         into_namespace(copied, namespace)
     };
     let keys: Vec<CopiedKey> = keys.into_iter().map(prepare).collect::<Result<_>>()?;
-    respond(app.node.import(keys, replaces, deadline).await?, values_max)
+    let adds_data = keys.iter().any(|copied| copied.entry.is_some());
+
+    let started = Instant::now();
+    let counts = app.node.import(keys, replaces, deadline).await?;
+    respond(counts, values_max, adds_data && app.node.has_evicted(namespace, started).await)
 }
 
 async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
@@ -192,7 +200,10 @@ async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body
     let mut chunk = ImportChunk::decode(body).map_err(invalid_import)?;
     check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
     chunk.key = into_namespace(chunk.key, namespace)?;
-    respond(app.node.import_chunk(chunk, replaces, deadline).await?, values_max)
+
+    let started = Instant::now();
+    let counts = app.node.import_chunk(chunk, replaces, deadline).await?;
+    respond(counts, values_max, app.node.has_evicted(namespace, started).await)
 }
 
 /// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary
@@ -266,8 +277,8 @@ fn into_namespace(copied: CopiedKey, namespace: NamespaceId) -> Result<CopiedKey
     Ok(CopiedKey { key, ..copied })
 }
 
-fn respond(ImportCounts { written, existing }: ImportCounts, values_max: usize) -> ApiResult {
-    json(&ImportedView { written, existing, value_bytes_max: values_max as u64 })
+fn respond(ImportCounts { written, existing }: ImportCounts, values_max: usize, evicted: bool) -> ApiResult {
+    json(&ImportedView { written, existing, value_bytes_max: values_max as u64, evicted })
 }
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {

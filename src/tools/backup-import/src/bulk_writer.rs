@@ -1,6 +1,6 @@
 //! Bulk-writes keys to a cluster, for imports and restores. `KeySender` buffers the keys, sorts them by
 //! slot and sends them in batches, with several requests in flight and an optional rate limit. A large
-//! value is sent in chunks, one in each request.
+//! value is sent in chunks, one in each request. Sending fails once the cluster reports that it evicts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,6 +63,9 @@ pub(crate) struct SentCounts {
     /// Keys that an exact restore deleted. They do not count as written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleted: Option<u64>,
+    /// Whether the cluster has evicted keys meanwhile, which may be among the written ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) evicted: bool,
 }
 
 /// Encoded keys that are buffered for one namespace.
@@ -110,6 +113,7 @@ impl BufferedKeys {
 pub(crate) struct KeySender {
     client: Client,
     replaces: bool,
+    allows_eviction: bool,
     /// The rate limit, in keys per second.
     rate: Option<u64>,
     started: Instant,
@@ -134,6 +138,7 @@ impl KeySender {
         Self {
             client: session.client.inner(),
             replaces,
+            allows_eviction: false,
             rate,
             started: Instant::now(),
             sent: 0,
@@ -145,6 +150,11 @@ impl KeySender {
             format: session.output.format,
             acknowledged: Counter::default(),
         }
+    }
+
+    /// Sets whether sending continues although the cluster evicts keys.
+    pub(crate) fn allow_eviction(self, allows_eviction: bool) -> Self {
+        Self { allows_eviction, ..self }
     }
 
     /// Starts a phase whose progress is the number of keys that the cluster acknowledges from now on.
@@ -204,6 +214,7 @@ impl KeySender {
         self.counts.written += more.written;
         self.counts.existing += more.existing;
         self.counts.expired += more.expired;
+        self.counts.evicted |= more.evicted;
     }
 
     /// Records that the command has changed a function library or a namespace, so that a later failure is not
@@ -277,9 +288,24 @@ impl KeySender {
             let (done, is_uncertain) = done.map_err(std::io::Error::other)?;
             self.is_uncertain |= is_uncertain;
             self.count(done.map_err(write_failed)?);
+
+            if self.counts.evicted && !self.allows_eviction {
+                // Even if nothing counts as written, the chunks of a large value have displaced other keys.
+                self.is_uncertain = true;
+                return Err(evicting());
+            }
         }
         Ok(())
     }
+}
+
+fn evicting() -> Failure {
+    let detail =
+        "its memory or the namespace's quota is full, so written keys and earlier ones may be missing";
+    Failure::new(Exit::Conflict, "The cluster evicts keys", detail).hint(
+        "raise the limit with `quorate config set memory-max` or `quorate namespace set`, and run the command \
+         again. To warm a smaller cache with what fits, add --allow-eviction",
+    )
 }
 
 fn import_path(namespace: &str, suffix: &str, replaces: bool) -> String {
@@ -344,7 +370,8 @@ async fn send_chunks(
 
         // Only the last chunk writes the key. The earlier ones are merely staged.
         *is_uncertain |= is_unknown && is_last(&chunk.chunk);
-        done = response?.parse()?;
+        let counts: SentCounts = response?.parse()?;
+        done = SentCounts { evicted: done.evicted || counts.evicted, ..counts };
         if done.existing > 0 {
             break;
         }

@@ -13,6 +13,7 @@
 
 pub mod backup;
 mod bulk_writer;
+mod capacity;
 mod cutover;
 mod dead_bindings;
 mod earlier_cutover;
@@ -51,6 +52,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
+use self::backup::SavedSettings;
 use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 pub use self::imported_keys::IMPORTS;
@@ -82,6 +84,9 @@ pub struct ImportArgs {
     /// Rate limit in keys per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
+    /// Continue although the keys do not fit and the cluster evicts some, to warm a smaller cache
+    #[arg(long)]
+    allow_eviction: bool,
     /// Import recently read keys first, if the source is another cluster that tracks this
     #[arg(long)]
     hot_first: bool,
@@ -109,7 +114,7 @@ pub fn run(mut session: ApiSession, args: ImportArgs) -> LocalBoxFuture<'static,
         let started = Instant::now();
         let target = ImportTarget { client: session.client.inner() };
         let checker = KeyChecker::new(target.clone(), args.skip_invalid);
-        let sender = KeySender::new(&session, args.replace, args.rate);
+        let sender = KeySender::new(&session, args.replace, args.rate).allow_eviction(args.allow_eviction);
         let mut importer = Importer { args: &args, target, checker, sender, format: session.output.format };
         let result = importer.import(&session).await;
         let (cut_over, mut counts) = importer.sender.finish(result).await?;
@@ -126,7 +131,7 @@ pub(crate) fn print_result(
     started: Instant,
 ) -> Result<(), Failure> {
     let mut result = json!(counts);
-    let SentCounts { written, existing, expired, skipped, locks, unselected, deleted } = counts;
+    let SentCounts { written, existing, expired, skipped, locks, unselected, deleted, evicted } = counts;
     let mut text = if is_dry_run {
         result["dry_run"] = true.into();
         format!("dry run: {} would be written", plural(written, "key"))
@@ -149,6 +154,9 @@ pub(crate) fn print_result(
         }
     }
     text += &format!(", in {:.1} s", started.elapsed().as_secs_f64());
+    if evicted {
+        text += "\nThe cluster has evicted keys meanwhile, so not all of them may exist.";
+    }
 
     if let Some(report) = cut_over {
         text += &format!("\n{report}");
@@ -204,7 +212,8 @@ impl Importer<'_> {
             is_hot,
             keys: saved.keys,
         };
-        let survey = self.validate(&source(None)).await?;
+        let survey =
+            self.validate(&source(None), &backup::saved_settings(&saved.head, args.ns.as_deref())).await?;
         if args.dry_run {
             return Ok(());
         }
@@ -271,7 +280,7 @@ impl Importer<'_> {
             _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
         };
 
-        let survey = self.validate(&source).await?;
+        let survey = self.validate(&source, &SavedSettings::new()).await?;
         if args.dry_run {
             return Ok(());
         }
@@ -303,9 +312,20 @@ impl Importer<'_> {
         }
     }
 
-    /// Reads the whole source without writing. A dry run also counts the keys that would be written.
-    async fn validate(&mut self, source: &KeySource<'_>) -> Result<SourceSurvey, Failure> {
+    /// Checks that the keys of a source fit, unless the cluster may evict them.
+    async fn check_capacity(&self, survey: &SourceSurvey, saved: &SavedSettings) -> Result<(), Failure> {
+        if self.args.allow_eviction { Ok(()) } else { survey.demand.check(&self.target, saved).await }
+    }
+
+    /// Reads the whole source without writing, and checks that it fits. `saved` has the settings that it
+    /// brings along. A dry run also counts the keys that would be written.
+    async fn validate(
+        &mut self,
+        source: &KeySource<'_>,
+        saved: &SavedSettings,
+    ) -> Result<SourceSurvey, Failure> {
         let survey = source.survey(&mut self.checker, self.args.dry_run, self.format).await?;
+        self.check_capacity(&survey, saved).await?;
         if !self.args.dry_run {
             return Ok(survey);
         }

@@ -42,6 +42,10 @@ pub(crate) const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
 /// How many times an import starts to send a large value. A slot migration makes it start again.
 pub(crate) const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
 
+/// By how many bytes the estimate of a key's memory may be too high. The check of the capacity subtracts
+/// this, so that it refuses nothing that fits.
+pub(crate) const KEY_ESTIMATE_SLACK_BYTES: u64 = 6;
+
 /// The number of keys that `restore --exact` reads in one request, to find out whether they are distributed
 /// locks of clients.
 pub(crate) const RESTORE_LOCK_BATCH_KEYS: usize = 100;

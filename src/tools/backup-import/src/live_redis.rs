@@ -32,6 +32,7 @@ use super::redis_client::{RedisAddress, RedisSession};
 use super::redis_reader::LiveSource;
 use super::source::{DatabaseMapping, KeySource};
 use super::validate::describe;
+use crate::backup::SavedSettings;
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 
 /// How often `--follow` stores the replication offset while changes arrive.
@@ -176,6 +177,7 @@ impl RunningImport<'_, '_> {
         let mapping = self.source.mapping.clone();
         let source = KeySource::Dump { path, mapping: &mapping };
         let mut survey = source.survey(&mut self.importer.checker, true, self.importer.format).await?;
+        self.importer.check_capacity(&survey, &SavedSettings::new()).await?;
 
         if !args.dry_run {
             self.open_ledger().await?;

@@ -22,6 +22,7 @@ use super::imported_keys::{KeyId, key_id};
 use super::validate::{KeyChecker, describe, describe_unsupported};
 use super::{json, rdb};
 use crate::backup::each_key;
+use crate::capacity::Demand;
 
 /// Maps the databases of a Redis to namespaces.
 #[derive(Debug, Clone)]
@@ -107,6 +108,8 @@ pub(crate) struct SourceSurvey {
     pub(crate) ids: BTreeMap<String, BTreeSet<KeyId>>,
     /// The source code of each function library.
     pub(crate) libraries: Vec<Bytes>,
+    /// The capacity that the valid keys need.
+    pub(crate) demand: Demand,
 }
 
 impl KeySource<'_> {
@@ -123,6 +126,9 @@ impl KeySource<'_> {
         let mut survey = SourceSurvey::default();
         let mut unsupported = BTreeMap::<String, u64>::new();
         let now_ms = wall_ms();
+
+        // Only JSON lines can repeat a key, which must count once towards the demand.
+        let collects_ids = collects_ids || matches!(self, Self::Lines { .. });
 
         let (unit, total) = match *self {
             Self::Dump { path, .. } | Self::Lines { path, .. } => (Unit::Bytes, path.metadata()?.len()),
@@ -151,12 +157,14 @@ impl KeySource<'_> {
                         survey.expired += 1;
                     } else {
                         survey.keys += 1;
-                        if collects_ids {
-                            survey
+                        let is_repeated = collects_ids
+                            && !survey
                                 .ids
                                 .entry(namespace.to_owned())
                                 .or_default()
                                 .insert(key_id(key.key.user_key()));
+                        if !is_repeated {
+                            survey.demand.add(namespace, &key);
                         }
                     }
                 }

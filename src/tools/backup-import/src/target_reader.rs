@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::HeaderName;
 use quorate_api::base64::{BASE64, Engine as _};
-use quorate_api::types::NamespaceView;
+use quorate_api::types::{ClusterView, NamespaceView};
 use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_client::{ApiRequest, Client, ClientError, decode_key, encode};
@@ -91,6 +91,12 @@ impl ImportTarget {
             all.insert(namespace.name.clone(), namespace);
         }
         Ok(all)
+    }
+
+    /// Returns the nodes, the groups and their slots.
+    pub(crate) async fn cluster(&self) -> Result<ClusterView, Failure> {
+        let view = self.read(ApiRequest::new(Method::GET, "/v1/cluster")).await?;
+        view.ok_or_else(|| unexpected("the cluster has no description"))
     }
 
     /// Returns the code of the function libraries that a namespace uses.

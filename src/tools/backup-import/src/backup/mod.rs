@@ -1,8 +1,8 @@
 //! `quorate backup`: creates, lists, verifies, schedules and restores backups in a directory or an S3 bucket.
 
-mod capacity;
 mod census;
 mod exact;
+mod namespaces;
 mod selection;
 
 use std::collections::BTreeMap;
@@ -13,34 +13,37 @@ use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_api::base64::{BASE64, Engine as _};
-use quorate_api::types::{ClusterView, NamespaceView};
-use quorate_cli_io::api_client::{CliRequest, read_failed, write_failed};
+use quorate_api::types::ClusterView;
+use quorate_cli_io::api_client::{CliRequest, read_failed};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
 use quorate_cli_io::output::{Format, confirm, needs_confirmation, warn};
 use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_bytes, plural};
-use quorate_client::{ApiRequest, Client, ClientError, encode};
+use quorate_client::{ApiRequest, Client};
 use quorate_cluster::backup_repository::{
     BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
     StoredBackup, check_order, has_doubtful_time, save_observed,
 };
-use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_config::units;
 use quorate_node::BackupSchedule;
-use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::backup::{BackupFrame, count_keys};
+use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 use serde_json::json;
 use tokio::time::Instant;
 
-use self::capacity::Demand;
 use self::census::Census;
 use self::exact::{ExactRestore, KeyIndex, describe, is_lock};
+pub(crate) use self::namespaces::{
+    SavedSettings, create_namespaces, is_untouched, namespace_names, saved_settings,
+};
 use self::selection::BackupSelection;
 use crate::bulk_writer::KeySender;
+use crate::capacity::Demand;
 use crate::functions::load_library;
 use crate::limits::BACKUP_SCHEDULE_TIMEOUT;
 use crate::print_result;
@@ -131,6 +134,9 @@ pub struct RestoreArgs {
     /// time
     #[arg(long)]
     pub(crate) keep_ttl: bool,
+    /// Continue although the keys do not fit and the cluster evicts some, to warm a smaller cache
+    #[arg(long, conflicts_with = "exact")]
+    pub(crate) allow_eviction: bool,
     /// Restore recently read keys first, if the cluster tracked this
     #[arg(long)]
     pub(crate) hot_first: bool,
@@ -426,16 +432,24 @@ async fn restore(
     let mut total = 0;
     let mut census = Census::default();
     let mut index = KeyIndex::default();
-    let mut demand = Demand::new(if options.keep_ttl { head.taken_ms } else { wall_ms() });
+    let mut demand = Demand::default();
+    let mut string_bytes_max = 0;
+    let expired_ms = if options.keep_ttl { head.taken_ms } else { wall_ms() };
 
     // Verify the entire backup first, so that a corrupt one changes nothing.
     let in_file = check(keys, format, |copied| {
         census.add(copied);
-        if names.contains_key(&copied.key.namespace()) && !is_lock(copied) {
-            total += 1;
-            if options.exact {
-                index.insert(&copied.key);
-                demand.add(copied);
+        let Some(namespace) = names.get(&copied.key.namespace()).filter(|_| !is_lock(copied)) else { return };
+        total += 1;
+        if options.exact {
+            index.insert(&copied.key);
+        }
+
+        let Some(entry) = &copied.entry else { return };
+        if entry.expiry_time.is_none_or(|expiry_time| expiry_time.as_unix_time() > expired_ms) {
+            demand.add(namespace, copied);
+            if !matches!(entry.content, Content::Collection(_)) {
+                string_bytes_max = string_bytes_max.max(entry.uncompressed_bytes());
             }
         }
     })
@@ -446,16 +460,15 @@ async fn restore(
 
     let target = ImportTarget { client: session.client.inner() };
     if options.exact {
-        let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
-        let value_bytes_max = target.value_bytes_max(only.unwrap_or(NAMESPACE_DEFAULT)).await?;
-        let fits = demand.check(&head, &names, &target.namespaces().await?, &cluster, value_bytes_max);
-        fits.map_err(|error| {
-            Failure::new(
-                Exit::Conflict,
-                "The backup does not fit, so nothing was restored",
-                error.to_string(),
-            )
-        })?;
+        check_string_bytes(&target, only, string_bytes_max).await?;
+
+        // An exact restore also empties the namespaces in which the backup has no keys.
+        for namespace in names.values() {
+            demand.include(namespace);
+        }
+    }
+    if !options.allow_eviction {
+        demand.check(&target, &saved_settings(&head, only)).await?;
     }
 
     let comparison =
@@ -471,7 +484,7 @@ async fn restore(
     }
 
     let replaces = options.replace || options.exact;
-    let mut sender = KeySender::new(&session, replaces, options.rate);
+    let mut sender = KeySender::new(&session, replaces, options.rate).allow_eviction(options.allow_eviction);
     let result = async {
         create_namespaces(&session, &mut sender, &head, only).await?;
         raise_above_backup(&session, &head, &names).await?;
@@ -498,6 +511,17 @@ async fn restore(
     counts.locks = Some(in_file - unselected - total).filter(|locks| *locks > 0);
     crate::dead_bindings::warn_about_tokens(&session, &names).await;
     print_result(&mut session, counts, false, None, started)
+}
+
+/// Checks that the cluster accepts a string of this size.
+async fn check_string_bytes(target: &ImportTarget, only: Option<&str>, bytes: usize) -> Result<(), Failure> {
+    let most = target.value_bytes_max(only.unwrap_or(NAMESPACE_DEFAULT)).await?;
+    if bytes <= most {
+        return Ok(());
+    }
+    let detail =
+        format!("a value has {bytes} bytes, and the limit is {most}; raise --value-max on the nodes");
+    Err(Failure::new(Exit::Conflict, "The backup does not fit, so nothing was restored", detail))
 }
 
 /// Sends the keys of a backup that are in these namespaces.
@@ -577,97 +601,6 @@ pub(crate) async fn each_key(
             }
         }
     }
-    Ok(())
-}
-
-/// Returns whether a namespace is empty and still has its initial settings.
-fn is_untouched(namespace: &NamespaceView) -> bool {
-    let initial =
-        NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..NamespaceSettings::default() };
-    namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
-}
-
-/// Returns whether `only`, a name or a database number, selects a namespace of a backup.
-fn is_selected(only: Option<&str>, db: NamespaceId, name: &str) -> bool {
-    only.is_none_or(|only| only == name || only == db.to_string())
-}
-
-/// Returns the names of a backup's namespaces by their ids, or of the one that `only` selects. A numbered
-/// database that the backup does not describe is named by its number.
-pub(crate) fn namespace_names(
-    head: &BackupHead,
-    only: Option<&str>,
-) -> Result<BTreeMap<NamespaceId, String>, Failure> {
-    let mut names: BTreeMap<NamespaceId, String> =
-        (DEFAULT_NAMESPACE..NUMBERED_NAMESPACES).map(|number| (number, number.to_string())).collect();
-    names.insert(DEFAULT_NAMESPACE, "default".to_owned());
-    for (id, saved) in &head.namespaces {
-        names.insert(*id, saved.name.clone());
-    }
-    names.retain(|id, name| is_selected(only, *id, name));
-    match (names.is_empty(), only) {
-        (true, Some(only)) => Err(Failure::new(Exit::NotFound, "The backup has no such namespace", only)),
-        _ => Ok(names),
-    }
-}
-
-/// Creates the backup's namespaces, with their database numbers if those are free. Namespaces that are
-/// already in use are left unchanged.
-pub(crate) async fn create_namespaces(
-    session: &ApiSession,
-    sender: &mut KeySender,
-    head: &BackupHead,
-    only: Option<&str>,
-) -> Result<(), Failure> {
-    let client = session.client.inner();
-    let listed = session.client.call(CliRequest::get("/v1/namespaces")).await?;
-    let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
-
-    // The namespaces are created in ascending order, because the cluster assigns the numbers of new
-    // namespaces in that order.
-    for (&db, saved) in &head.namespaces {
-        if !is_selected(only, db, &saved.name) {
-            continue;
-        }
-
-        let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
-        let put =
-            |body: &serde_json::Value| ApiRequest::new(Method::PUT, path.as_str()).json(body).idempotent();
-        let settings = json!(saved.settings);
-
-        let known =
-            existing.iter().find(|known| known.name == saved.name || known.db.to_string() == saved.name);
-        if let Some(known) = known {
-            if is_untouched(known) && known.settings != saved.settings {
-                client.call(&put(&settings)).await.map_err(write_failed)?;
-                sender.record_other_change();
-            }
-            continue;
-        }
-
-        // Request the backup's database number only if that database is unused. Otherwise its keys would be
-        // mixed with the backup's.
-        if existing.iter().all(|other| other.db != db || is_untouched(other)) {
-            let mut numbered = settings.clone();
-            numbered["db"] = db.into();
-            match client.call(&put(&numbered)).await {
-                Ok(_) => {
-                    sender.record_other_change();
-                    continue;
-                }
-                Err(ClientError::Rejected(problem)) if problem.kind() == "conflict" => {}
-                Err(error) => return Err(write_failed(error)),
-            }
-        }
-
-        client.call(&put(&settings)).await.map_err(write_failed)?;
-        sender.record_other_change();
-        warn(&format!(
-            "database {db} is not available, so the namespace {} has a new number; see `quorate namespace list`",
-            saved.name
-        ));
-    }
-
     Ok(())
 }
 
