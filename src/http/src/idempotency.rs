@@ -28,7 +28,7 @@ use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::response::NamespacedKey;
 use crate::route::{HttpRoute, Input, parameters};
 
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const VALID_UNTIL: HeaderName = HeaderName::from_static("x-quorate-valid-until-ms");
 const STORED: HeaderName = HeaderName::from_static("x-quorate-stored");
 const CLUSTER_TIME: HeaderName = HeaderName::from_static("x-quorate-cluster-time-ms");

@@ -104,7 +104,7 @@ pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
 /// The reported duration from which an outage counts as an interruption. A group has then been unavailable
 /// for about a second, because the detection takes half of that.
 pub const LONG_OUTAGE_MIN: Duration = Duration::from_millis(500);
-/// How long a write waits for a Redis connection to check whether its client has closed it.
+/// How long a write waits for a connection to check whether its client has closed it.
 pub const PRESENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);

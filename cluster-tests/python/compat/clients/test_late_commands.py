@@ -7,6 +7,8 @@ an `MSET` of several groups, and a script. The client sends them again to the ne
 import socket
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -107,7 +109,8 @@ def test_other_node_drops_only_the_commands_of_closed_connections(testbed, fault
         master.make_leader(group)
 
     writer, reader, patient = named_connection(node), named_connection(node), Connection(node.resp)
-    with writer, reader, patient:
+    loader, web = named_connection(node), HTTPConnection("127.0.0.1", node.http)
+    with writer, reader, patient, loader, closing(web):
         patient.call("PING")
         begin, end = (node.pause, node.resume) if fault == "pause" else (lambda: network.isolate(node), network.heal)
         begin()
@@ -116,11 +119,15 @@ def test_other_node_drops_only_the_commands_of_closed_connections(testbed, fault
         writer.send(encode("INCR", "dropped"))
         reader.send(encode("DBSIZE") + encode("INCR", "dropped"))
         patient.send(encode("INCR", "served"))
+        web.request("POST", "/v1/redis", '["INCR", "dropped"]', {"Content-Type": "application/json"})
+
+        # This pipeline exceeds the node's receive buffer, so the close waits behind it in the client's kernel.
+        loader.send(encode("INCR", "dropped") + 50 * encode("SET", "padding", "x" * 10_000))
         master.wait_until(
             "declares the node down", lambda: "s_down" in str(call(master, "SENTINEL", "SENTINELS", "quorate"))
         )
-        writer.close()
-        reader.close()
+        for connection in writer, reader, loader, web:
+            connection.close()
 
         end()
         assert patient.read_exact() == ":1"

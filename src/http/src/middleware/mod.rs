@@ -12,6 +12,7 @@ pub(crate) mod linger;
 pub(crate) mod revocation;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
@@ -21,11 +22,13 @@ use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
+use quorate_node::routing::Presence;
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 
+use crate::idempotency::IDEMPOTENCY_KEY;
 use crate::metrics::{HttpMetrics, MeasuredOperation};
 use crate::response::ascii;
 use crate::{audit, etag, problem};
@@ -78,6 +81,10 @@ impl InstrumentedRouter {
             checked = checked.and_then(|()| cluster_id::check(node, request.headers()));
         }
 
+        // Without an idempotency key, a late write could repeat one that the client has sent elsewhere.
+        let attending =
+            self.node.as_ref().filter(|_| !is_read && !request.headers().contains_key(IDEMPOTENCY_KEY));
+
         let handler = async {
             match checked {
                 Err(error) => {
@@ -87,7 +94,14 @@ impl InstrumentedRouter {
                     }
                     response
                 }
-                Ok(()) => self.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
+                Ok(()) => {
+                    let routed = pin!(self.router.clone().oneshot(request));
+                    let Ok(response) = match attending {
+                        Some(node) => Presence::attend_until_dropped(&node.requests().router, routed).await,
+                        None => routed.await,
+                    };
+                    response
+                }
             }
         };
         let (mut response, stats, key) = trace::with_context(recorder, handler).await;

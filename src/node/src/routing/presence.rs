@@ -1,4 +1,4 @@
-//! Keeps a node from proposing the writes of a Redis client that has moved on
+//! Keeps a node from proposing the writes of a client that has moved on
 //! (`docs/design/client-failover.md`).
 //!
 //! Such a client has sent them again elsewhere, and they have no idempotency key. After an interruption, a
@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::Poll;
 
 use futures_util::task::AtomicWaker;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -60,32 +61,51 @@ impl Presence {
     }
 
     /// Returns whether the client is present, once the node knows whether it was replaced.
-    pub async fn check(&self, router: &Router, has_closed: impl FnOnce() -> bool) -> bool {
+    pub async fn check(&self, router: &Router, has_left: impl Future<Output = bool>) -> bool {
         router.await_return(Instant::now() + router.request_timeout()).await;
         self.renew(router);
-        !self.is_gone() && !has_closed()
+        !self.is_gone() && !has_left.await
     }
 
-    /// Runs a request of the client, and checks the socket whenever one of its writes needs that.
+    /// Runs a request of the client. Returns `None` when one of its writes needs the socket checked. The
+    /// caller then calls [`Self::record_check`], and attends the request again.
     #[inline]
     pub fn attend<F: Future>(
         self: &Arc<Self>,
         mut request: Pin<&mut F>,
-        has_closed: impl Fn() -> bool,
-    ) -> impl Future<Output = F::Output> {
+    ) -> impl Future<Output = Option<F::Output>> {
         let attended = poll_fn(move |cx| {
-            let polled = request.as_mut().poll(cx);
-            if polled.is_pending() {
-                self.connection.register(cx.waker());
-                if self.needs_check.load(Acquire) {
-                    self.is_gone.fetch_or(has_closed(), Release);
-                    self.needs_check.store(false, Release);
-                    self.changed.notify_waiters();
-                }
+            if let Poll::Ready(output) = request.as_mut().poll(cx) {
+                return Poll::Ready(Some(output));
             }
-            polled
+            self.connection.register(cx.waker());
+            if self.needs_check.load(Acquire) { Poll::Ready(None) } else { Poll::Pending }
         });
         Requesters(Few::from([self.clone()])).scope(attended)
+    }
+
+    /// Passes the result of a check to the writes that wait for it.
+    pub fn record_check(&self, has_left: bool) {
+        self.is_gone.fetch_or(has_left, Release);
+        self.needs_check.store(false, Release);
+        self.changed.notify_waiters();
+    }
+
+    /// Runs a request that is dropped when its client leaves, as over HTTP. Its writes would otherwise live
+    /// on in the batches that they have joined.
+    pub async fn attend_until_dropped<F: Future>(router: &Router, mut request: Pin<&mut F>) -> F::Output {
+        let mut unfinished = Unfinished(None);
+        let presence = unfinished.0.insert(Arc::default());
+        presence.renew(router);
+
+        let output = loop {
+            match presence.attend(request.as_mut()).await {
+                Some(output) => break output,
+                None => presence.record_check(false),
+            }
+        };
+        unfinished.0 = None;
+        output
     }
 
     /// Stops all further proposals for the client.
@@ -121,7 +141,19 @@ impl Presence {
     }
 }
 
-/// The Redis clients for which some work is done. There are none for HTTP requests and internal work.
+/// Ends the presence of a client whose request is dropped before its end.
+struct Unfinished(Option<Arc<Presence>>);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some(presence) = &self.0 {
+            presence.end();
+        }
+    }
+}
+
+/// The clients for which some work is done. There are none for internal work, nor for HTTP requests with an
+/// idempotency key.
 #[derive(Debug, Clone, Default)]
 pub struct Requesters(Few<Arc<Presence>>);
 

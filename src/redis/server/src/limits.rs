@@ -59,6 +59,13 @@ pub const RESP_PIPELINE_CHUNK_BYTES_MIN: usize = 4 << 10;
 pub const RESP_PIPELINE_GAP_MAX: Duration = Duration::from_millis(20);
 /// While a group is down, the longest wait for the rest of a long pipeline. Some clients never pause.
 pub const RESP_PIPELINE_WAIT_MAX: Duration = Duration::from_millis(100);
+/// After an interruption, the most input that a connection receives to learn whether its client has closed
+/// it, in bytes. It exceeds Linux's largest default send and receive buffers, which are 4 MiB and 6 MiB.
+pub const RESP_BACKLOG_BYTES_MAX: usize = 12 << 20;
+/// That backlog has ended once less than `RESP_READ_BYTES` arrive in this time.
+pub const RESP_BACKLOG_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest time for which that backlog is received. Some clients never pause.
+pub const RESP_BACKLOG_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Bytes read from a connection at once.
 pub const RESP_READ_BYTES: usize = 16 << 10;
 /// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft

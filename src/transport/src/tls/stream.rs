@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::ioctl_fionread;
 use rustix::net::sockopt::set_socket_send_buffer_size;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -109,6 +110,16 @@ impl Stream {
         let flags = PollFlags::empty();
 
         poll(&mut [PollFd::new(self, flags)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(1)
+    }
+
+    /// Returns the amount of input that waits in the kernel.
+    pub fn unread_bytes(&self) -> usize {
+        #[cfg(feature = "simulation")]
+        if matches!(self, Self::Simulated(_)) {
+            return 0;
+        }
+
+        ioctl_fionread(self).map_or(0, |bytes| bytes as usize)
     }
 
     async fn ready(&self, interest: Interest) {

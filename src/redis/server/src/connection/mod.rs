@@ -249,8 +249,9 @@ impl Connection {
     /// Ends the connection if its client has moved on during an interruption of the node.
     async fn check_presence(&mut self) -> Result<(), CloseReason> {
         let Some(node) = self.shared.node() else { return Ok(()) };
-        let stream = &self.stream;
-        let is_present = self.session.client.presence.check(&node.requests().router, || stream.has_closed());
+        let has_left =
+            receive::has_left(&mut self.stream, &self.parser, &mut self.input, &mut self.input_charge);
+        let is_present = self.session.client.presence.check(&node.requests().router, has_left);
         if is_present.await { Ok(()) } else { Err(CloseReason::ByServer) }
     }
 
@@ -439,25 +440,33 @@ impl Connection {
     /// watched too, so that a connection reset cancels the computation.
     async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
         let client = self.session.client.clone();
-        let stream = &self.stream;
-        let run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
-        let mut run = pin!(client.presence.attend(run, || stream.has_closed()));
+        let mut request = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
+        loop {
+            let mut run = pin!(client.presence.attend(request.as_mut()));
 
-        // This task sets the `is_computing` flag itself while it polls the run, so no waker is needed to
-        // notice it.
-        let until_computing = poll_fn(|cx| match run.as_mut().poll(cx) {
-            Poll::Pending if client.is_computing() => Poll::Ready(None),
-            polled => polled.map(Some),
-        });
-        if let Some(next) = until_computing.await {
-            return next;
-        }
-        match select(run, Box::pin(self.stream.reset())).await {
-            Either::Left((next, _)) => next,
-            Either::Right(((), run)) => {
-                client.mark_broken();
-                run.await
+            // This task sets the `is_computing` flag itself while it polls the run, so no waker is needed to
+            // notice it.
+            let until_computing = poll_fn(|cx| match run.as_mut().poll(cx) {
+                Poll::Pending if client.is_computing() => Poll::Ready(None),
+                polled => polled.map(Some),
+            });
+            let attended = match until_computing.await {
+                Some(attended) => attended,
+                None => match select(run, Box::pin(self.stream.reset())).await {
+                    Either::Left((attended, _)) => attended,
+                    Either::Right(((), run)) => {
+                        client.mark_broken();
+                        run.await
+                    }
+                },
+            };
+            if let Some(next) = attended {
+                return next;
             }
+
+            let has_left =
+                receive::has_left(&mut self.stream, &self.parser, &mut self.input, &mut self.input_charge);
+            client.presence.record_check(Box::pin(has_left).await);
         }
     }
 

@@ -1,20 +1,22 @@
 //! Reads client input from the socket, and discards what remains when the connection closes.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use quorate_commands::protocol::parse::Parser;
+use quorate_runtime::client_memory::MemoryCharge;
 use quorate_transport::tls::Stream;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 
 use super::buffers;
 use crate::limits::{
-    RESP_DELIVERY_POLL, RESP_IDLE_LINGER_TIMEOUT, RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT,
-    RESP_READ_BYTES, RESP_STALL_MAX,
+    RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_INTERVAL, RESP_BACKLOG_WAIT_MAX, RESP_DELIVERY_POLL,
+    RESP_IDLE_LINGER_TIMEOUT, RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT, RESP_READ_BYTES, RESP_STALL_MAX,
 };
 
 /// The minimum capacity reserved for an argument larger than one read, in bytes.
@@ -63,6 +65,34 @@ pub(super) fn poll_receive(
         }
         Poll::Ready(Ok(total))
     })
+}
+
+/// Returns whether the client has closed the connection.
+///
+/// The end of its input can wait in the client's kernel, behind commands for which this socket has no room.
+/// Such a backlog is therefore received first, for as long as it arrives at a high rate.
+pub(super) async fn has_left(
+    stream: &mut Stream,
+    parser: &Parser,
+    input: &mut BytesMut,
+    input_charge: &mut MemoryCharge,
+) -> bool {
+    let deadline = Instant::now() + RESP_BACKLOG_WAIT_MAX;
+    let mut arrived = stream.unread_bytes();
+    while arrived >= RESP_READ_BYTES && Instant::now() < deadline && !stream.has_closed() {
+        let buffered = input.len();
+        let receive = async {
+            while input.len() < RESP_BACKLOG_BYTES_MAX
+                && let Ok(1..) =
+                    poll_fn(|cx| poll_receive(stream, parser, input, RESP_BACKLOG_BYTES_MAX, cx)).await
+            {
+                input_charge.grow_to(input.len());
+            }
+        };
+        let _ = timeout(RESP_BACKLOG_INTERVAL, receive).await;
+        arrived = input.len() - buffered;
+    }
+    stream.has_closed()
 }
 
 /// Discards input until the client has received the replies in the kernel's send queue. Input that arrives
