@@ -181,7 +181,8 @@ impl Selector {
 
     pub(crate) fn renumber_namespaces(&mut self, namespace: &dyn Fn(&str) -> NamespaceId) {
         if let Some(namespaces) = &mut self.namespaces {
-            for name in std::mem::take(namespaces).values() {
+            // This visits the unbound names in the order of the rule.
+            for name in std::mem::take(namespaces).values().rev() {
                 bind(namespaces, namespace(name), name);
             }
         }
@@ -296,7 +297,11 @@ impl Selector {
 
     /// Returns the rule for namespaces, such as `db=0,sessions`, or `None` if there is no limit.
     pub fn namespace_rule(&self) -> Option<String> {
-        let names: Vec<&str> = self.namespaces.as_ref()?.values().map(String::as_str).collect();
+        let mut names: Vec<&str> = self.namespaces.as_ref()?.values().map(String::as_str).collect();
+
+        // A fingerprint must not depend on the numbers of named namespaces.
+        names
+            .sort_by_key(|&name| (name != "default" && name.parse::<NamespaceId>().is_err()).then_some(name));
         Some(if names.is_empty() { "resetdbs".to_owned() } else { format!("db={}", names.join(",")) })
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,6 +114,12 @@ fn assumed_namespace(name: &str) -> NamespaceId {
 /// Returns a hash of each user's rules and passwords, by name.
 fn fingerprints(users: &[User]) -> BTreeMap<String, String> {
     users.iter().map(|user| (user.name().to_owned(), user.fingerprint())).collect()
+}
+
+/// Returns the fingerprint that a data directory of an older build has for a configured user. That build kept
+/// only the last named namespace of each `db=` rule.
+fn older_fingerprint(seed: &User) -> String {
+    seed.with_namespaces(&|name| assumed_namespace(name).min(UNBOUND_NAMESPACE - 1)).fingerprint()
 }
 
 /// Returns the users of `--acl-users`, `--acl-file` and `--requirepass`.
@@ -233,7 +240,15 @@ impl Users {
         let apply = |registry: &mut UserRegistry| {
             match previous {
                 None => registry.seed(&users),
-                Some(previous) => registry.reconfigure(previous, &users, is_alone),
+                Some(previous) => {
+                    for (user, seed) in users.iter().zip(&self.seeds) {
+                        // An upgrade is no edit, so it must not undo what an administrator has changed.
+                        let older = older_fingerprint(seed);
+                        let is_upgraded =
+                            older != user.fingerprint() && previous.get(user.name()) == Some(&older);
+                        registry.reconfigure(previous, slice::from_ref(user), is_alone && !is_upgraded);
+                    }
+                }
             }
             registry.remove_dropped(&dropped, is_alone);
             let differing = users.iter().filter(|user| !registry.agrees_with(user)).map(User::name);

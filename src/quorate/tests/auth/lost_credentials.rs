@@ -154,3 +154,22 @@ async fn directory_with_only_fingerprints_has_lost_credentials_too() {
     node.restart("auth = true", "").await;
     assert!(!node.accepts("default", "old").await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disabled_user_stays_off_when_its_namespaces_get_other_numbers() {
+    // An older build recorded only the last name of the rule.
+    let users = "user app on >secret ~* +@all db=first,second\n";
+    let mut node = ConfiguredNode::start("", &users.replace("first,", "")).await;
+    assert!(node.accepts("app", "secret").await);
+    assert_eq!(node.as_root("ACL SETUSER app off").await, "+OK");
+
+    for created in ["second", "first", "third"] {
+        node.restart("", users).await;
+        assert!(!node.accepts("app", "secret").await, "before {created} is created");
+
+        let bearer = format!("Bearer {}", AuthCluster::root());
+        let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
+        let path = format!("/v1/namespaces/{created}");
+        Client::new(node.process.http).send("PATCH", &path, &headers, "{}".to_owned()).await.json(200);
+    }
+}
