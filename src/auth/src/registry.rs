@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
+use crate::credentials::Credentials;
 use crate::limits::USERS_MAX;
 use crate::user::{DEFAULT_USER, User};
 
@@ -206,6 +207,19 @@ impl UserRegistry {
             if applies && !opens && !self.agrees_with(user) {
                 let user = stored.map_or_else(|| user.clone(), |earlier| user.clone().succeeding(earlier));
                 self.users.insert(user.name().to_owned(), user);
+            }
+        }
+    }
+
+    /// Replaces the credentials that a node's configuration has `lost` with the passwords that it has now,
+    /// also in users that were changed by other means. The node would otherwise accept neither.
+    pub fn replace_lost(&mut self, lost: &Credentials, configured: &[User]) {
+        for user in configured.iter().filter(|user| user.is_enabled() && !user.passwords().is_empty()) {
+            let Some(stored) = self.users.get_mut(user.name()) else { continue };
+            let mut replaced = lost.remove_from(stored.clone());
+            if replaced.fingerprint() != stored.fingerprint() {
+                replaced.add_passwords_of(user);
+                *stored = replaced;
             }
         }
     }

@@ -207,6 +207,23 @@ fn node_of_a_cluster_replaces_only_its_own_previous_value() {
     assert!(registry.get("a").is_none());
 }
 
+#[test]
+fn new_password_replaces_a_lost_one_in_a_user_that_was_changed_meanwhile() {
+    let lost = Credentials::of([&user("a", "on >old")]);
+    for (stored, configured, expected) in [
+        ("on >old >extra +get", "on >new +@all", "on >extra >new +get"),
+        ("off >old", "on >new", "off >new"),
+        ("on >other", "on >new", "on >other"),
+        ("on nopass", "on >new", "on nopass"),
+        ("on >old", "on nopass", "on >old"),
+        ("on >old", "off >new", "on >old"),
+    ] {
+        let mut registry = registry(&[user("a", stored)]);
+        registry.replace_lost(&lost, &[user("a", configured)]);
+        assert!(registry.agrees_with(&user("a", expected)), "{stored}, {configured}");
+    }
+}
+
 /// Returns the moment at which both the wall clock and the monotonic clock show `ms`.
 fn at(ms: u64) -> Now {
     Now::at(UnixTime::from_ms(ms), BootTime::from_ms(ms))

@@ -226,6 +226,13 @@ impl User {
         }
     }
 
+    /// Adds the passwords of `other`.
+    pub(crate) fn add_passwords_of(&mut self, other: &Self) {
+        let passwords = self.passwords.get_or_insert_default();
+        passwords.retain(|digest| !other.passwords().contains(digest));
+        passwords.extend(other.passwords());
+    }
+
     fn remove_password(&mut self, digest: Digest) -> Result<(), RuleProblem> {
         let at = self.passwords().iter().position(|known| *known == digest);
         self.passwords.get_or_insert_default().remove(at.ok_or(RuleProblem::UnknownPassword)?);

@@ -223,6 +223,7 @@ impl Users {
         }
 
         self.record_credentials(&record).await?;
+        let credentials = self.credentials.get().await;
         let metadata = self.metadata.read_for_update().await?;
         let is_alone = metadata.nodes.len() == 1;
         let namespace = |name: &str| metadata.namespace(name).unwrap_or_else(|| assumed_namespace(name));
@@ -250,6 +251,7 @@ impl Users {
                     }
                 }
             }
+            registry.replace_lost(credentials.lost(), &users);
             registry.remove_dropped(&dropped, is_alone);
             let differing = users.iter().filter(|user| !registry.agrees_with(user)).map(User::name);
             let earlier = previous.into_iter().flat_map(BTreeMap::keys).map(String::as_str);
