@@ -267,7 +267,7 @@ impl WatchStream {
             let namespace = self.namespace;
 
             // A tag may belong to any key of the namespace, and often contains a user's id.
-            let shows_tags = self.caller.may_read_all(namespace, b"");
+            let shows_tags = self.caller.check_prefix("get", KeyAccess::READ, namespace, b"").is_ok();
             let write = |out: &mut _, event: &_, cursor: &_| {
                 write_event(out, event, cursor, namespace, received_at, shows_tags)
             };

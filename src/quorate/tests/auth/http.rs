@@ -211,11 +211,12 @@ async fn token_gains_no_access_when_a_namespace_is_deleted() {
 async fn watch_names_a_tag_only_to_a_user_that_may_read_all_keys() {
     let secured = AuthCluster::single().await;
     let (_, narrow) = secured.token("narrow", &["~user:* +@all -@admin db=default"]).await;
+    let (_, mixed) = secured.token("mixed", &["~user:* +@all -@admin db=default (~* +ttl)"]).await;
     let (_, wide) = secured.token("wide", &["~* +@all -@admin db=default"]).await;
 
-    // Both watch the same keys, so the node could encode an event once for both.
+    // They watch the same keys, so the node could encode an event once for all.
     let mut watches = Vec::new();
-    for (token, tag) in [(narrow, r#""tag":"""#), (wide, r#""tag":"secret""#)] {
+    for (token, tag) in [(narrow, r#""tag":"""#), (mixed, r#""tag":"""#), (wide, r#""tag":"secret""#)] {
         let mut stream = TcpStream::connect(secured.cluster.servers[0].http).await.unwrap();
         let request = format!(
             "GET /v1/watch/default?prefix=user:&values=false&for=20s HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n"
