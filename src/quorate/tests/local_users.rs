@@ -53,7 +53,9 @@ async fn others_can_read_neither_new_nor_existing_files() {
     for (path, mode) in modes_in(&dir).into_iter().chain([(dir.clone(), 0o750)]) {
         fs::set_permissions(path, Permissions::from_mode(mode | (mode & 0o070) >> 3)).unwrap();
     }
-    fs::set_permissions(dir.join("notes"), Permissions::from_mode(0o644)).unwrap();
+    for name in ["notes", "configured-credentials"] {
+        fs::set_permissions(dir.join(name), Permissions::from_mode(0o644)).unwrap();
+    }
 
     node.start_again();
     node.ready().await;

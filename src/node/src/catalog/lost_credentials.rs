@@ -10,9 +10,7 @@ use quorate_auth::{Authenticator, ConfiguredCredentials, Credentials, User};
 use tokio::sync::Mutex;
 
 use crate::catalog::users::write_file;
-
-/// The file with the hashes, as JSON. It exists only once the configuration has had a credential.
-const FILE: &str = "configured-credentials";
+use crate::storage::file_modes::CREDENTIALS_FILE;
 
 /// The credentials as a start finds them.
 #[derive(Debug)]
@@ -26,7 +24,7 @@ pub(super) struct CredentialFile {
 impl CredentialFile {
     /// Reads the file in `data_dir`, and compares it with the `configured` users.
     pub(super) fn read(data_dir: &Path, configured: &[User]) -> anyhow::Result<Self> {
-        let path = data_dir.join(FILE);
+        let path = data_dir.join(CREDENTIALS_FILE);
         let written: anyhow::Result<Option<Credentials>> = match std::fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Into::into),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

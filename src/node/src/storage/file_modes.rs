@@ -10,6 +10,9 @@ use quorate_config::Config;
 
 use super::identity::is_own_entry;
 
+/// The file with the hashes of the configured credentials, as JSON. It exists only once there has been one.
+pub(crate) const CREDENTIALS_FILE: &str = "configured-credentials";
+
 /// The permission bits of users that are neither the owner nor in the group.
 pub const OTHERS: u32 = 0o007;
 /// The mode of a new directory, before the umask applies.
@@ -26,7 +29,7 @@ pub fn deny_others(config: &Config) {
     let own = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_own_entry));
     let dump = config.dbfilename.iter().map(|name| dir.join(name));
 
-    for path in own.map(|entry| entry.path()).chain(dump) {
+    for path in own.map(|entry| entry.path()).chain(dump).chain([dir.join(CREDENTIALS_FILE)]) {
         if let Err(error) = deny_in(dir, &path) {
             let path = path.display();
             tracing::warn!(%path, %error, "other users of this machine may be able to read this; run chmod -R o= on it");

@@ -26,7 +26,7 @@ use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::tls;
+use crate::{process_setup, tls};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(100);
@@ -70,6 +70,7 @@ pub(crate) struct DemoArgs {
 /// ends.
 pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failure> {
     drop_when_blocked();
+    process_setup::restrict_umask();
 
     let mut signals = Signals::new()?;
     let dir = DemoDir::open(args.data_dir)?;
