@@ -13,10 +13,14 @@ from support.processes import free_port
 
 def has_socket(node: Node, port: int) -> bool:
     """Returns whether a node's process has a TCP socket with this local port."""
+    # Another thread may stop the node meanwhile.
+    if not (process := node.popen):
+        return False
+
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
     names = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
     with contextlib.suppress(OSError):
-        for descriptor in Path(f"/proc/{node.popen.pid}/fd").iterdir():
+        for descriptor in Path(f"/proc/{process.pid}/fd").iterdir():
             with contextlib.suppress(OSError):
                 if os.readlink(descriptor) in names:
                     return True
@@ -55,7 +59,7 @@ class PeerNetwork:
                 threading.Thread(target=self.relay, args=(caller, port, target), daemon=True).start()
 
     def relay(self, caller: socket.socket, port: int, target: Node) -> None:
-        ends = [target, *(node for node in self.nodes if node.popen and has_socket(node, port))]
+        ends = [target, *(node for node in self.nodes if has_socket(node, port))]
         with caller, contextlib.suppress(OSError), socket.create_connection((HOST, target.peer)) as callee:
             back = threading.Thread(target=self.copy, args=(callee, caller, ends), daemon=True)
             back.start()
