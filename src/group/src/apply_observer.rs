@@ -200,8 +200,6 @@ impl ApplyObserver for AppliedState {
         self.has_locked_keys.store(map.txns().has_locked_keys(), Ordering::Release);
         self.map_bytes.store(map.bytes(), Ordering::Relaxed);
         self.evictor.check_quotas(map);
-        self.blocked_keys.on_applied();
-        self.lock_queues.on_applied();
         self.update_expiry_time(map);
         self.content_changed.notify_one();
         if self.role_entry.lock().is_none_or(|entry| entry.leader_id != log_id.leader_id) {
@@ -240,6 +238,9 @@ impl ApplyObserver for AppliedState {
                 }
             }
         }
+
+        self.blocked_keys.table.on_changes(log_id.leader_id.term, map, &changes);
+        self.lock_queues.table.on_changes(log_id.leader_id.term, map, &changes);
 
         // A raise of the versions shifts the positions as a skip does, but no entry was lost.
         let index = ChangePosition::index_of(log_id.index, map.version());

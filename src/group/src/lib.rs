@@ -399,7 +399,8 @@ impl Group {
             tracing::warn!(group = self.id, %error, "group did not stop cleanly");
         }
         self.leadership.applied.content_changed.notify_one();
-        self.lock_queues().clear();
+        self.lock_queues().table.clear();
+        self.leadership.applied.blocked_keys.table.clear();
         // Closing the commit guard blocks on the disk. The panic hook reports any panic.
         let guard = self.commit_guard.clone();
         let _ = quorate_primitives::blocking::run(move || guard.close()).await;

@@ -78,8 +78,14 @@ pub const LOCK_PLACES_MAX: usize = 4096;
 pub const LOCK_PLACE_KEPT: Duration = Duration::from_secs(2);
 /// How long a free lock is reserved for its waiters in total. After that, any request may acquire it.
 pub const LOCK_RESERVATION_MAX: Duration = Duration::from_secs(2);
-/// How often a replica with lock queues removes their expired places, and checks that it still leads.
-pub const LOCK_QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How many of its ended calls a place in a lock's queue remembers, in order to recognise their late copies.
+pub const LOCK_ENDED_CALLS_MAX: usize = 8;
+/// How long a leader refuses the attempts of an owner that has cancelled its wait for a lock.
+pub const LOCK_CANCELLATION_KEPT: Duration = Duration::from_secs(10);
+/// The most cancelled waits that the leader of one group remembers. A further one replaces the oldest.
+pub const LOCK_CANCELLATIONS_MAX: usize = 4 * LOCK_PLACES_MAX;
+/// How often a replica with waiting clients checks all of their queues, and that it still leads.
+pub const WAIT_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// An access frequency table sized for at most this many keys is never shrunk.
 pub const FREQUENCY_KEYS_MIN: usize = 4096;
 /// A group tracks access frequencies while its free capacity is less than its quota divided by this number.

@@ -75,6 +75,8 @@ pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// The pause between the attempts of a request that has no place in a lock's queue, while the lock is
 /// reserved for those that have one.
 pub const RESERVED_LOCK_PAUSE: Duration = Duration::from_millis(100);
+/// How long the release of a cancelled wait for a lock tries to tell the leader of the cancellation.
+pub const LOCK_CANCELLATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the
 /// wait.
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);

@@ -24,3 +24,4 @@ mod snapshot_streams;
 mod snapshots;
 mod stuck_leader;
 mod vote_hold_off;
+mod waiters;

@@ -12,17 +12,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use quorate_primitives::key::Key;
 use quorate_primitives::task;
 use quorate_state::collection::CollectionKind;
 use quorate_state::command::Content;
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use super::wait_table::{WaitQueue, WaitTable};
 use crate::Group;
 use crate::limits::{WAKEUP_TIMEOUT, WAKEUPS_IN_ORDER_MAX};
 
@@ -41,17 +41,14 @@ pub struct WaitingTime {
 /// The keys on which clients are blocked.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedKeyTable {
-    keys: Mutex<BTreeMap<Key, BlockedKey>>,
-    /// Whether `keys` is not empty. The client that sets it starts the task that serves the waiters.
-    has_keys: AtomicBool,
-    /// Notified when a key on which clients are blocked may have changed.
-    changed: Notify,
+    pub(crate) table: WaitTable<BlockedKey>,
     /// The source of the tie-breaking ids in queue positions.
     last_id: AtomicU64,
 }
 
+/// The clients that are blocked on one key.
 #[derive(Debug, Default)]
-struct BlockedKey {
+pub(crate) struct BlockedKey {
     clients: BTreeMap<QueuePosition, KeyWaiter>,
     /// The key's version and the time at the last wake-up. The version grows with every write to the key.
     last_wakeup: Option<(u64, Instant)>,
@@ -75,52 +72,21 @@ struct CollectionState {
     is_stream: bool,
 }
 
-impl BlockedKeyTable {
-    /// Is called after log entries were applied, which may have changed a blocked key.
-    pub(crate) fn on_applied(&self) {
-        if self.has_keys.load(Ordering::Acquire) {
-            self.changed.notify_one();
-        }
+impl WaitQueue for BlockedKey {
+    fn len(&self) -> usize {
+        self.clients.len()
     }
 
-    /// Wakes waiters of keys that have elements. Returns whether any blocked keys remain.
-    fn wake_ready(&self, map: &TtlMap) -> bool {
-        let mut keys = self.keys.lock();
-        keys.retain(|key, blocked| {
-            if !map.owned().1.contains(key.slot()) {
-                blocked.wake_all();
-                return false;
-            }
-            blocked.wake_ready(collection_state(map, key));
-            // Keep the key for a while: a client that finds nothing returns at once, and must not be woken
-            // again for the same version.
-            !blocked.clients.is_empty()
-                || blocked.last_wakeup.is_some_and(|(_, at)| at.elapsed() < WAKEUP_TIMEOUT)
-        });
-        self.has_keys.store(!keys.is_empty(), Ordering::Release);
-        !keys.is_empty()
+    /// The next waiter is woken if no client acts on a wake-up. An empty queue is kept for as long, because
+    /// a client that finds nothing returns at once, and must not be woken again for the same version.
+    fn next_check(&self) -> Option<Instant> {
+        self.last_wakeup.map(|(_, at)| at + WAKEUP_TIMEOUT).filter(|end| Instant::now() < *end)
     }
+}
 
-    /// Wakes the next waiter of each key without delay, because the client that was woken has left.
-    fn pass_on_wakeups(&self, keys: &[Key]) {
-        let mut all = self.keys.lock();
-        for key in keys {
-            if let Some(blocked) = all.get_mut(key) {
-                blocked.forget_wakeup();
-            }
-        }
-        self.changed.notify_one();
-    }
-
-    /// Wakes all waiters so that they retry at the new leader.
-    fn wake_all(&self) {
-        let mut all = self.keys.lock();
-        let mut keys = std::mem::take(&mut *all);
-        self.has_keys.store(false, Ordering::Release);
-        drop(all);
-        for blocked in keys.values_mut() {
-            blocked.wake_all();
-        }
+impl Drop for BlockedKey {
+    fn drop(&mut self) {
+        self.wake_all();
     }
 }
 
@@ -219,17 +185,16 @@ struct WaitingClient<'a> {
 
 impl Drop for WaitingClient<'_> {
     fn drop(&mut self) {
-        let mut keys = self.blocked.keys.lock();
+        let mut table = self.blocked.table.lock();
         for key in self.keys {
-            let Some(blocked) = keys.get_mut(key) else { continue };
-
-            // Waking a client removes it from the queue. If it leaves without acting on that, the next one
-            // is woken.
-            let was_woken = blocked.clients.remove(&self.position).is_none();
-            if was_woken && !self.is_awake {
-                blocked.forget_wakeup();
-                self.blocked.changed.notify_one();
-            }
+            table.edit(key, |blocked| {
+                // Waking a client removes it from the queue. If it leaves without acting on that, the next
+                // one is woken.
+                let was_woken = blocked.clients.remove(&self.position).is_none();
+                if was_woken && !self.is_awake {
+                    blocked.forget_wakeup();
+                }
+            });
         }
     }
 }
@@ -245,19 +210,19 @@ impl Group {
         let wakeup = Arc::new(Notify::new());
         let number = blocked.last_id.fetch_add(1, Ordering::Relaxed);
         let mut client = WaitingClient { blocked, keys, position: (time.since, number), is_awake: false };
-        let is_first = {
-            let mut all = blocked.keys.lock();
+
+        let mut needs_task = false;
+        {
+            let mut table = blocked.table.lock();
             for key in keys {
                 let waiter = KeyWaiter { wakeup: wakeup.clone(), last_attempt: time.last_attempt };
-                all.entry(key.clone()).or_default().clients.insert(client.position, waiter);
+                needs_task |= table.join(key, |queue| _ = queue.clients.insert(client.position, waiter));
             }
-            !blocked.has_keys.swap(true, Ordering::AcqRel)
-        };
-        if is_first {
+        }
+        if needs_task {
             task::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_blocked_keys()));
         }
-        // Elements may have arrived before this client registered.
-        blocked.changed.notify_one();
+
         wakeup.notified().await;
         client.is_awake = true;
         drop(client);
@@ -265,22 +230,16 @@ impl Group {
 
     /// Wakes the next waiters of these keys, because a client of another node left after it was woken.
     pub fn pass_on_wakeups(&self, keys: &[Key]) {
-        self.leadership.applied.blocked_keys.pass_on_wakeups(keys);
+        let mut table = self.leadership.applied.blocked_keys.table.lock();
+        for key in keys {
+            table.edit(key, BlockedKey::forget_wakeup);
+        }
     }
 
     /// Wakes waiters as their keys become ready, until none is left.
     async fn serve_blocked_keys(self: Arc<Self>) {
-        let blocked = &self.leadership.applied.blocked_keys;
-        loop {
-            // The timeout handles wake-ups that no client acted on.
-            let _ = timeout(WAKEUP_TIMEOUT, blocked.changed.notified()).await;
-            if !self.leads() {
-                return blocked.wake_all();
-            }
-            if !blocked.wake_ready(&self.map().read()) {
-                return;
-            }
-        }
+        let table = &self.leadership.applied.blocked_keys.table;
+        table.serve(&self, |key, blocked, map| blocked.wake_ready(collection_state(map, key))).await;
     }
 }
 
@@ -358,11 +317,10 @@ mod tests {
         let (mut blocked, _) = blocked_key([0, 1, 2]);
         let position = *blocked.clients.keys().next().unwrap();
         blocked.wake_ready(list);
-        all.keys.lock().insert(keys[0].clone(), blocked);
+        let _ = all.table.lock().join(&keys[0], |queue| *queue = blocked);
         drop(WaitingClient { blocked: &all, keys: &keys, position, is_awake: false });
-        let mut blocked = all.keys.lock().remove(&keys[0]).unwrap();
-        blocked.wake_ready(list);
-        assert_eq!(blocked.clients.len(), 1);
+        all.table.lock().edit(&keys[0], |blocked| blocked.wake_ready(list));
+        assert_eq!(all.table.lock().waiters(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,9 +4,9 @@
 //! request is woken, and which [`AcquireLock`] enters the log as [reserved](AcquireLock::is_reserved). Mutual
 //! exclusion and fencing tokens depend on the log alone.
 
+mod cancellations;
 mod queue;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,18 +17,24 @@ use quorate_state::command::{AcquireLock, Command, Condition, Guarded, decode_co
 use quorate_state::map::TtlMap;
 use quorate_telemetry::metrics::{Histogram, histogram};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::oneshot;
 
+use self::cancellations::Cancellations;
 use self::queue::LockQueue;
-use crate::limits::{LOCK_PLACES_MAX, LOCK_QUEUE_CHECK_INTERVAL};
+use super::wait_table::WaitTable;
+use crate::limits::LOCK_PLACES_MAX;
 use crate::{Batch, Group};
 
 /// The upper bounds of the histogram of waiting times, in seconds.
 const WAIT_BUCKETS: [f64; 10] = [0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0, 600.0];
 
-/// A client's node, and that node's random number for one request.
+/// A client's node, and that node's number for one request. See [`LockRequest::number`].
 type RequestId = (NodeId, u64);
+
+/// Returns the number of the call of which a request is a copy.
+fn call_of((_, number): RequestId) -> u32 {
+    (number >> u32::BITS) as u32
+}
 
 /// One open request of an owner that waits for a lock. All requests of that owner share a *place*, which is
 /// the owner's position in the lock's queue.
@@ -38,8 +44,16 @@ pub struct LockRequest {
     pub key: Key,
     /// The owner that wants the lock.
     pub owner: String,
-    /// The node that has received the request, and its random number for it.
+    /// The node that has received the request, and its [number](Self::number) for it.
     pub id: RequestId,
+}
+
+impl LockRequest {
+    /// Returns the number of a request. `call` is the same for the hedges and retries of one call of a
+    /// client, and `copy` distinguishes them.
+    pub fn number(call: u32, copy: u32) -> u64 {
+        u64::from(call) << u32::BITS | u64::from(copy)
+    }
 }
 
 /// The reason why a request has not joined a queue.
@@ -49,47 +63,27 @@ pub enum NoPlace {
     NotLeader,
     /// The group's queues have `LOCK_PLACES_MAX` places already.
     Full,
+    /// The owner has [cancelled](LockQueues::cancel) its wait.
+    Cancelled,
 }
 
 /// The queues of a group's locks that have waiters.
 #[derive(Debug)]
 pub struct LockQueues {
-    table: Mutex<QueueTable>,
-    /// Whether the task that serves the queues is running. It changes only while `table` is locked.
-    is_served: AtomicBool,
-    /// Notified when a lock or a queue may have changed.
-    changed: Notify,
+    pub(crate) table: WaitTable<LockQueue>,
+    /// To be locked after `table`.
+    cancellations: Mutex<Cancellations>,
+    /// Whether `cancellations` is not empty. It changes only while that is locked.
+    has_cancellations: AtomicBool,
     wait_times: Histogram,
-}
-
-#[derive(Debug, Default)]
-struct QueueTable {
-    queues: BTreeMap<Key, LockQueue>,
-    /// The number of places in all queues.
-    places: usize,
-}
-
-impl QueueTable {
-    /// Changes the queue of a lock, if it has one.
-    fn edit<T>(&mut self, key: &Key, change: impl FnOnce(&mut LockQueue) -> T) -> Option<T> {
-        let queue = self.queues.get_mut(key)?;
-        self.places -= queue.len();
-        let result = change(queue);
-        self.places += queue.len();
-
-        if queue.len() == 0 {
-            self.queues.remove(key);
-        }
-        Some(result)
-    }
 }
 
 impl Default for LockQueues {
     fn default() -> Self {
         Self {
-            table: Mutex::default(),
-            is_served: AtomicBool::new(false),
-            changed: Notify::new(),
+            table: WaitTable::default(),
+            cancellations: Mutex::default(),
+            has_cancellations: AtomicBool::new(false),
             wait_times: histogram(WAIT_BUCKETS),
         }
     }
@@ -98,7 +92,7 @@ impl Default for LockQueues {
 impl LockQueues {
     /// Returns the number of owners that have a place.
     pub fn waiters(&self) -> usize {
-        self.table.lock().places
+        self.table.lock().waiters()
     }
 
     /// Returns a histogram of the seconds from taking a place to acquiring the lock.
@@ -109,21 +103,29 @@ impl LockQueues {
     /// Ends a request. With `keeps_place`, its owner's place is kept for the owner's next request.
     pub fn leave(&self, request: &LockRequest, keeps_place: bool) {
         self.table.lock().edit(&request.key, |queue| queue.leave(&request.owner, request.id, keeps_place));
-        self.changed.notify_one();
     }
 
-    /// Drops all queues, which wakes their requests and ends the task that serves them. That task would
-    /// otherwise keep a closed replica's files open until its next check.
-    pub(crate) fn clear(&self) {
-        *self.table.lock() = QueueTable::default();
-        self.changed.notify_one();
+    /// Ends an owner's place, and refuses its attempts for a while. The release that follows can otherwise
+    /// overtake an attempt, which would then acquire the lock for nobody.
+    pub fn cancel(&self, key: &Key, owner: &str) {
+        let mut table = self.table.lock();
+        let mut cancellations = self.cancellations.lock();
+        cancellations.add(key, owner);
+        self.has_cancellations.store(true, Ordering::Release);
+        table.edit(key, |queue| queue.remove(owner));
     }
 
-    /// Is called after log entries were applied, which may have changed a lock.
-    pub(crate) fn on_applied(&self) {
-        if self.is_served.load(Ordering::Acquire) {
-            self.changed.notify_one();
-        }
+    fn is_cancelled(&self, key: &Key, owner: &str) -> bool {
+        self.cancellations.lock().contains(key, owner)
+    }
+
+    /// Removes the expired cancellations, and returns whether any is left.
+    #[cold]
+    fn keeps_cancellations(&self) -> bool {
+        let mut cancellations = self.cancellations.lock();
+        cancellations.remove_expired();
+        self.has_cancellations.store(!cancellations.is_empty(), Ordering::Release);
+        !cancellations.is_empty()
     }
 
     /// Tells a queue the state of its lock, so that it wakes the requests that may acquire it.
@@ -139,31 +141,6 @@ impl LockQueues {
             // from their next attempts.
             Err(_) => *queue = LockQueue::default(),
         }
-    }
-
-    /// Refreshes all queues. Returns when the next one changes by time alone, or `None` if no queue is left.
-    fn refresh_all(&self, map: &TtlMap, is_leader: bool, removes_expired: bool) -> Option<Instant> {
-        let mut table = self.table.lock();
-        let mut next_check = Instant::now() + LOCK_QUEUE_CHECK_INTERVAL;
-        let mut places = 0;
-
-        table.queues.retain(|key, queue| {
-            // Dropping a queue wakes its requests, which then find the new leader.
-            if !is_leader {
-                return false;
-            }
-            if removes_expired {
-                queue.remove_expired();
-            }
-            self.refresh(key, queue, map);
-            next_check = queue.next_change().map_or(next_check, |at| at.min(next_check));
-            places += queue.len();
-            queue.len() > 0
-        });
-
-        table.places = places;
-        self.is_served.store(places > 0, Ordering::Release);
-        (places > 0).then_some(next_check)
     }
 
     /// Applies the queues to one command that is about to be proposed. Returns whether it is an attempt that
@@ -188,6 +165,11 @@ impl LockQueues {
         let mut must_wait = false;
         for command in commands {
             match command {
+                // The attempt stops waiting, so that its refusal is stored.
+                Command::AcquireLock(acquire) if self.is_cancelled(&acquire.key, &acquire.owner) => {
+                    acquire.is_reserved = true;
+                    acquire.waits = false;
+                }
                 Command::AcquireLock(acquire) => {
                     let key = acquire.key.clone();
                     must_wait =
@@ -267,24 +249,24 @@ impl Group {
         }
 
         let mut table = queues.table.lock();
-        let has_place = table.queues.get(&request.key).is_some_and(|queue| queue.has_place(&request.owner));
-        if !has_place && table.places >= LOCK_PLACES_MAX {
+        if queues.is_cancelled(&request.key, &request.owner) {
+            return Err(NoPlace::Cancelled);
+        }
+        let has_place = table.get(&request.key).is_some_and(|queue| queue.has_place(&request.owner));
+        if !has_place && table.waiters() >= LOCK_PLACES_MAX {
             return Err(NoPlace::Full);
         }
 
-        // The copy keeps the queue from retaining a connection's read buffer.
-        table.queues.entry(request.key.detached()).or_default();
         let (wakeup, woken) = oneshot::channel();
-        table.edit(&request.key, |queue| {
+        let needs_task = table.join(&request.key, |queue| {
             queue.join(&request.owner, request.id, wakeup);
             // The lock may have been released since the request's attempt.
             queues.refresh(&request.key, queue, &map);
         });
 
-        if !queues.is_served.swap(true, Ordering::AcqRel) {
+        if needs_task {
             task::spawn(self.task_monitor.essential("lock queues", self.clone().serve_lock_queues()));
         }
-        queues.changed.notify_one();
         Ok(QueuedWait { group: self.clone(), request: request.clone(), woken })
     }
 
@@ -294,7 +276,10 @@ impl Group {
     /// nothing, so it needs no log entry.
     #[inline]
     pub fn review_lock_commands(&self, batch: &mut Batch) -> bool {
-        self.lock_queues().is_served.load(Ordering::Acquire)
+        let queues = self.lock_queues();
+        let has_cancellations =
+            queues.has_cancellations.load(Ordering::Acquire) && queues.keeps_cancellations();
+        (has_cancellations || queues.table.is_served())
             && may_contain_lock(&batch.commands)
             && self.review_each_command(batch)
     }
@@ -312,7 +297,6 @@ impl Group {
             all_wait &= queues.review(command, &map);
         }
         drop(map);
-        queues.changed.notify_one();
 
         let is_reserved =
             |command: &Command| matches!(command, Command::AcquireLock(lock) if lock.is_reserved);
@@ -325,18 +309,6 @@ impl Group {
     /// Wakes requests as their locks become free, until no queue is left.
     async fn serve_lock_queues(self: Arc<Self>) {
         let queues = self.lock_queues();
-        let mut swept_at = Instant::now();
-        loop {
-            // Only the first place of a queue affects the others, so the rest are checked less often.
-            let removes_expired = swept_at.elapsed() >= LOCK_QUEUE_CHECK_INTERVAL;
-            if removes_expired {
-                swept_at = Instant::now();
-            }
-
-            let is_leader = self.leads();
-            let next_check = queues.refresh_all(&self.map().read(), is_leader, removes_expired);
-            let Some(next_check) = next_check else { return };
-            let _ = timeout_at(next_check, queues.changed.notified()).await;
-        }
+        queues.table.serve(&self, |key, queue, map| queues.refresh(key, queue, map)).await;
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod blocked_keys;
 pub(crate) mod keyspace_events;
 pub(crate) mod lock_queues;
 pub(crate) mod ownership;
+pub(crate) mod wait_table;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The waits of blocking commands such as `BLPOP`. A client waits at the leader of each of its keys'
-//! groups, until a key has an element to pop. If the leader is another node, the wait is an RPC.
+//! groups, until a key has an element to pop.
 //!
 //! The leader wakes only a few waiters at a time, so a waiter whose client has left would delay the others.
 //! A wait at another node is therefore cancelled when it is dropped, and the leader ends the waits of a
@@ -12,19 +12,18 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
-use quorate_group::{WaitingTime, wire};
-use quorate_primitives::codec::put_value;
+use quorate_group::WaitingTime;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::random;
-use quorate_transport::peer::{Lane, Transport};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
+use super::leader_wait;
+use crate::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
 use crate::requests::Requests;
+use crate::routing::Router;
 use crate::rpc;
 use crate::storage::Storage;
 
@@ -50,19 +49,17 @@ pub(crate) enum WaitRequest {
 }
 
 /// A wait at another node. Dropping it sends the cancellation, unless the wait has ended.
-struct RemoteWait {
-    transport: Transport,
+struct RemoteWait<'a> {
+    router: &'a Router,
     leader: NodeId,
     cancellation: Option<WaitRequest>,
 }
 
-impl Drop for RemoteWait {
+impl Drop for RemoteWait<'_> {
     fn drop(&mut self) {
-        let (Some(request), Ok(runtime)) = (self.cancellation.take(), Handle::try_current()) else { return };
-        let transport = self.transport.clone();
-        let leader = self.leader;
-        // If the cancellation is lost, the wait ends after `REMOTE_BLOCK_MAX`.
-        runtime.spawn(async move { send(&transport, leader, &request, ADMIN_RPC_TIMEOUT).await });
+        if let Some(request) = &self.cancellation {
+            leader_wait::end_at(self.router, self.leader, rpc::BLOCKED_KEYS, request);
+        }
     }
 }
 
@@ -102,19 +99,12 @@ impl BlockedKeys {
         };
         let wait = (self.storage.id, random::bits64());
         let cancellation = Some(WaitRequest::CancelWait { group, keys: keys.clone(), wait });
-        let mut remote = RemoteWait { transport: self.storage.transport.clone(), leader, cancellation };
+        let router = &self.requests.router;
+        let mut remote = RemoteWait { router, leader, cancellation };
         let request = WaitRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
 
-        // The extra second lets the response arrive when the leader ends the wait at its own limit.
-        let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
-        let has_ended = tokio::select! {
-            biased;
-            has_ended = send(&self.storage.transport, leader, &request, within) => has_ended,
-            // If the leader has stopped responding, it cannot report the elements that are pushed at its
-            // successor.
-            () = self.requests.router.await_failure(leader) => false,
-        };
-        if has_ended {
+        if leader_wait::wait_at(router, leader, rpc::BLOCKED_KEYS, &request, REMOTE_BLOCK_MAX).await.is_some()
+        {
             remote.cancellation.take();
         } else {
             drop(remote);
@@ -139,13 +129,14 @@ impl BlockedKeys {
         let now = Instant::now();
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
         let cancelled = self.peer_waits.lock().entry(wait).or_default().clone();
-        tokio::select! {
-            biased;
-            () = cancelled.notified() => {}
-            () = self.requests.router.await_disconnect(wait.0) => {}
-            () = replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }) => {}
-            () = sleep(REMOTE_BLOCK_MAX) => {}
-        }
+        let woken = async {
+            tokio::select! {
+                biased;
+                () = cancelled.notified() => {}
+                () = replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }) => {}
+            }
+        };
+        leader_wait::wait_for(&self.requests.router, wait.0, REMOTE_BLOCK_MAX, woken).await;
         self.peer_waits.lock().remove(&wait);
     }
 
@@ -168,10 +159,4 @@ impl BlockedKeys {
         sleep(WAIT_CANCELLATION_KEPT).await;
         self.peer_waits.lock().remove(&wait);
     }
-}
-
-/// Sends a request to the leader, and returns whether the leader has responded.
-async fn send(transport: &Transport, leader: NodeId, request: &WaitRequest, timeout: Duration) -> bool {
-    let body = wire::encode(|out| put_value(out, request));
-    transport.call(leader, Lane::Control, rpc::BLOCKED_KEYS, body, timeout).await.is_ok()
 }

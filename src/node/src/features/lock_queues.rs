@@ -1,5 +1,5 @@
 //! The waits for distributed locks. A request waits in its lock's queue at the leader of the lock's group
-//! (`docs/design/locks.md`). If the leader is another node, the wait is an RPC.
+//! (`docs/design/locks.md`).
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -7,17 +7,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_group::{LockRequest, NoPlace, wire};
-use quorate_primitives::codec::{Decoder, put_value};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::Key;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::random;
 use quorate_state::command::AcquireLock;
-use quorate_transport::peer::{Lane, Responder};
+use quorate_transport::peer::Responder;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX};
-use crate::routing::Router;
+use super::leader_wait::{self, encode};
+use crate::routing::{Attempt, Router};
 use crate::rpc;
 
 /// The request of the `LOCK_QUEUE` RPC.
@@ -27,6 +28,8 @@ pub(crate) enum QueueMessage {
     Wait { group: GroupId, request: LockRequest, limit: Duration },
     /// Ends the request. The response is empty.
     Leave { group: GroupId, request: LockRequest, keeps_place: bool },
+    /// Cancels an owner's wait, since cluster version 4. The response is a `Result<(), NoPlace>`.
+    Cancel { group: GroupId, key: Key, owner: String },
 }
 
 /// A client's request for a lock, from its first refusal on. Dropping it tells the leader that the request
@@ -45,8 +48,12 @@ impl fmt::Debug for QueuedRequest {
 }
 
 impl QueuedRequest {
-    pub(super) fn new(router: &Arc<Router>, acquire: &AcquireLock) -> Self {
-        let id = (router.id, random::bits64());
+    /// `record_key` is that of the request's idempotency record. It ends with a digest, which all copies of
+    /// one call share.
+    pub(super) fn new(router: &Arc<Router>, acquire: &AcquireLock, record_key: Option<&Key>) -> Self {
+        let digest = record_key.and_then(|key| key.as_bytes().last_chunk().copied());
+        let call = digest.map_or_else(|| random::bits64() as u32, u32::from_le_bytes);
+        let id = (router.id, LockRequest::number(call, random::bits64() as u32));
         let request = LockRequest { key: acquire.key.clone(), owner: acquire.owner.clone(), id };
         Self { router: Arc::downgrade(router), request, keeps_place: false }
     }
@@ -67,13 +74,14 @@ impl QueuedRequest {
             return Ok(());
         }
 
-        // The extra second lets the response arrive when the leader ends the wait at the limit.
-        let within = limit + Duration::from_secs(1);
-        let body = encode(&QueueMessage::Wait { group, request: self.request.clone(), limit });
-        let response = router.call_unless_failed(leader, rpc::LOCK_QUEUE, body, within).await;
-        let result = response.ok().and_then(|response| wire::decode(response, Decoder::value).ok());
-        result.unwrap_or(Err(NoPlace::NotLeader))
+        let message = QueueMessage::Wait { group, request: self.request.clone(), limit };
+        result_of(leader_wait::wait_at(router, leader, rpc::LOCK_QUEUE, &message, limit).await)
     }
+}
+
+fn result_of(response: Option<Bytes>) -> Result<(), NoPlace> {
+    let result = response.and_then(|response| wire::decode(response, Decoder::value).ok());
+    result.unwrap_or(Err(NoPlace::NotLeader))
 }
 
 impl Drop for QueuedRequest {
@@ -86,16 +94,42 @@ impl Drop for QueuedRequest {
             if let Some(replica) = router.storage.replicas.get(group) {
                 replica.lock_queues().leave(&self.request, self.keeps_place);
             }
-        } else if let Ok(runtime) = Handle::try_current() {
-            // If the message is lost, the place expires after the wait has ended.
-            let request = self.request.clone();
-            let body = encode(&QueueMessage::Leave { group, request, keeps_place: self.keeps_place });
-            let transport = router.storage.transport.clone();
-            runtime.spawn(async move {
-                transport.call(leader, Lane::Control, rpc::LOCK_QUEUE, body, ADMIN_RPC_TIMEOUT).await
-            });
+        } else {
+            let message =
+                QueueMessage::Leave { group, request: self.request.clone(), keeps_place: self.keeps_place };
+            leader_wait::end_at(&router, leader, rpc::LOCK_QUEUE, &message);
         }
     }
+}
+
+/// Tells the leader that an owner has cancelled its wait. If that fails, an attempt of the owner may still
+/// acquire the lock, which then expires.
+pub(super) async fn cancel(router: &Router, key: &Key, owner: &str, deadline: Instant) {
+    let Ok(group) = router.group_of(key.slot()) else { return };
+    if router.storage.cluster_version() < ClusterVersion::V4 {
+        return;
+    }
+
+    let body = &encode(&QueueMessage::Cancel { group, key: key.clone(), owner: owner.to_owned() });
+    let attempt = |node| async move {
+        let result = if node == router.id {
+            cancel_locally(router, group, key, owner)
+        } else {
+            let within = deadline.saturating_duration_since(Instant::now());
+            match router.call_unless_failed(node, rpc::LOCK_QUEUE, body.clone(), within).await {
+                Ok(response) => result_of(Some(response)),
+                Err(error) => return Attempt::Unavailable(error.to_string()),
+            }
+        };
+        result.map_or(Attempt::Redirect(None), |()| Attempt::Finished(Ok(())))
+    };
+    let _ = router.until_done(group, deadline, attempt).await;
+}
+
+fn cancel_locally(router: &Router, group: GroupId, key: &Key, owner: &str) -> Result<(), NoPlace> {
+    let leader = router.storage.replicas.get(group).filter(|replica| replica.leads());
+    leader.ok_or(NoPlace::NotLeader)?.lock_queues().cancel(key, owner);
+    Ok(())
 }
 
 /// Executes the message of another node. The queue changes before this returns, so a request's messages take
@@ -109,7 +143,10 @@ pub(crate) fn serve(router: &Arc<Router>, message: QueueMessage, responder: Resp
             responder.send(Bytes::new());
         }
         QueueMessage::Wait { group, request, limit } => {
-            wait_for_peer(router.clone(), group, request, limit.min(REMOTE_BLOCK_MAX), responder);
+            wait_for_peer(router.clone(), group, request, limit, responder);
+        }
+        QueueMessage::Cancel { group, key, owner } => {
+            responder.send(encode(&cancel_locally(router, group, &key, &owner)));
         }
     }
 }
@@ -130,17 +167,10 @@ fn wait_for_peer(
 
     task::spawn(async move {
         let (node, _) = request.id;
-        tokio::select! {
-            biased;
-            () = wait.woken() => {}
-            () = router.await_disconnect(node) => replica.lock_queues().leave(&request, false),
-            () = sleep(limit) => {}
+        if !leader_wait::wait_for(&router, node, limit, wait.woken()).await {
+            replica.lock_queues().leave(&request, false);
         }
         drop(wait);
         respond(Ok(()));
     });
-}
-
-fn encode(message: &impl Serialize) -> Bytes {
-    wire::encode(|out| put_value(out, message))
 }

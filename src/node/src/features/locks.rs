@@ -21,8 +21,12 @@ use quorate_state::map::ValuePart;
 use quorate_telemetry::trace;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::lock_queues;
 use crate::errors::{no_key, nothing_written, rejection_error};
-use crate::limits::{REMOTE_BLOCK_MAX, RESERVED_LOCK_PAUSE, ROUTE_PAUSE, WATCH_PROGRESS_DEFAULT};
+use crate::limits::{
+    LOCK_CANCELLATION_TIMEOUT, REMOTE_BLOCK_MAX, RESERVED_LOCK_PAUSE, ROUTE_PAUSE, WATCH_PROGRESS_DEFAULT,
+};
+use crate::routing::wait_deadline;
 use crate::{Node, QueuedRequest, Read, ReadOk, WatchSpec, Watcher, Write, WriteOk};
 
 /// The state of an acquired lock.
@@ -43,8 +47,8 @@ pub enum LockResult {
     Acquired(LockInfo),
     /// Another owner has the lock.
     Busy(LockInfo),
-    /// The lock is reserved for an earlier waiter. An attempt that [waits](AcquireLock::waits) may also get
-    /// this result instead of [`Self::Busy`].
+    /// The lock is reserved for an earlier waiter, or the caller has [cancelled](Locks::cancel_wait) its
+    /// wait. An attempt that [waits](AcquireLock::waits) may also get this instead of [`Self::Busy`].
     Reserved,
 }
 
@@ -110,7 +114,9 @@ impl Locks<'_> {
     ///
     /// # Errors
     /// As for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
-    pub async fn acquire(&self, mut write: Write, wait: LockWait, deadline: Instant) -> Result<WriteOk> {
+    pub async fn acquire(&self, mut write: Write, mut wait: LockWait, deadline: Instant) -> Result<WriteOk> {
+        let router = &self.node.inner.requests.router;
+        let record_key = write.idempotency.as_ref().map(|request| request.record_key.clone());
         let mut queued: Option<QueuedRequest> = None;
 
         loop {
@@ -119,53 +125,76 @@ impl Locks<'_> {
             let Command::AcquireLock(acquire) = &mut write.command else { return Err(no_key()) };
             acquire.waits = waits;
 
+            // A hedge may get the result of the last attempt first, and the client then cancels this copy.
+            if let Some(queued) = &mut queued {
+                queued.keeps_place = wait.keeps_place && !waits;
+            }
+
             let written = self.node.write(write.clone(), deadline).await;
             let is_stored = written.as_ref().is_ok_and(|written| written.is_stored);
             let Command::AcquireLock(acquire) = &write.command else { return Err(no_key()) };
+            let new_request = || QueuedRequest::new(router, acquire, record_key.as_ref());
 
-            match written.clone().and_then(LockResult::of) {
-                Ok(LockResult::Acquired(_)) => return written,
-                Ok(_) if waits && !is_stored => {}
-                Ok(_) => {
-                    if let Some(queued) = &mut queued {
-                        queued.keeps_place = wait.keeps_place;
-                    }
-                    return written;
-                }
+            let keeps_place = match written.clone().map(LockResult::of) {
+                Ok(Ok(LockResult::Acquired(_))) => Some(false),
+                Ok(Ok(_)) if waits && !is_stored => None,
+                // After an error, a retry or a hedge of this call may still need the place.
+                Ok(Ok(_)) | Err(_) => Some(wait.keeps_place),
                 // An earlier call may have kept a place. It must not delay the other waiters, because this
                 // owner cannot use it.
-                Err(_) => {
-                    drop(queued.or_else(|| waits.then(|| self.queued_request(acquire))));
-                    return written;
+                Ok(Err(_)) => {
+                    queued = queued.or_else(|| waits.then(new_request));
+                    Some(false)
                 }
+            };
+            if let Some(keeps_place) = keeps_place {
+                if let Some(queued) = &mut queued {
+                    queued.keeps_place = keeps_place;
+                }
+                return written;
             }
 
-            let queued = queued.get_or_insert_with(|| self.queued_request(acquire));
+            let queued = queued.get_or_insert_with(new_request);
             if Instant::now() < wait.until {
-                block_until(wait.until, Box::pin(self.await_chance(queued, deadline))).await?;
+                match block_until(wait.until, Box::pin(self.await_chance(queued, deadline))).await {
+                    // The wait was cancelled. One more attempt stores the refusal.
+                    Err(error) if error.kind == ErrorKind::Locked => wait = LockWait::until(Instant::now()),
+                    result => result?,
+                }
             } else if wait.keeps_place {
                 // A wait that is cancelled at once would not even be sent to the leader.
-                let _ = Box::pin(queued.wait(&self.node.inner.requests.router, Duration::ZERO)).await;
+                let _ = Box::pin(queued.wait(router, Duration::ZERO)).await;
             }
         }
     }
 
-    /// Prepares a request to wait in its lock's queue, after an attempt has failed.
+    /// Makes the leader refuse this owner's attempts for a while. A release that follows is then final, even
+    /// if it overtakes an attempt. A failover loses the cancellation.
+    pub async fn cancel_wait(&self, key: &Key, owner: &str, deadline: Instant) {
+        let deadline = wait_deadline(deadline).min(Instant::now() + LOCK_CANCELLATION_TIMEOUT);
+        lock_queues::cancel(&self.node.inner.requests.router, key, owner, deadline).await;
+    }
+
+    /// Prepares a request without an idempotency key to wait in its lock's queue, after an attempt has failed.
     pub fn queued_request(&self, acquire: &AcquireLock) -> QueuedRequest {
-        QueuedRequest::new(&self.node.inner.requests.router, acquire)
+        QueuedRequest::new(&self.node.inner.requests.router, acquire, None)
     }
 
     /// Waits until another attempt is worthwhile. The wait acquires nothing, and the caller can cancel and
     /// resume it at any time.
     ///
     /// # Errors
-    /// As for [`Self::await_release`].
+    /// `locked` if the owner has [cancelled](Self::cancel_wait) its wait. Otherwise as for
+    /// [`Self::await_release`].
     pub async fn await_chance(&self, queued: &QueuedRequest, deadline: Instant) -> Result<()> {
         // The wait is limited, because a deposed leader may not notice that, while the next attempt does.
         match queued.wait(&self.node.inner.requests.router, REMOTE_BLOCK_MAX).await {
             Ok(()) => {}
             // The next attempt finds the leader.
             Err(NoPlace::NotLeader) => sleep(ROUTE_PAUSE).await,
+            Err(NoPlace::Cancelled) => {
+                return Err(Error::not_applied(ErrorKind::Locked, "this owner has cancelled its wait"));
+            }
             Err(NoPlace::Full) => {
                 let key = &queued.request.key;
                 match self.read_lock(key, deadline).await? {

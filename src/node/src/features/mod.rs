@@ -5,6 +5,7 @@ pub(crate) mod blocked_keys;
 pub(crate) mod fill_leases;
 pub(crate) mod idempotent_batch;
 pub(crate) mod import;
+mod leader_wait;
 pub(crate) mod lock_queues;
 pub(crate) mod locks;
 pub(crate) mod mirror;

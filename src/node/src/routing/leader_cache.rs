@@ -118,9 +118,9 @@ impl Router {
     ) -> Result<Bytes, CallError> {
         let transport = &self.storage.transport;
         let call = async {
-            // A request to latch keys (to make other writes to them wait) or to join a lock's queue uses an
+            // A request to latch keys (to make other writes to them wait) or to wait at the leader uses an
             // ordered connection, so that the message that ends it cannot overtake it.
-            if matches!(service, crate::rpc::LATCH | crate::rpc::LOCK_QUEUE) {
+            if matches!(service, crate::rpc::LATCH | crate::rpc::LOCK_QUEUE | crate::rpc::BLOCKED_KEYS) {
                 transport.call(node, Lane::Control, service, body, timeout).await
             } else {
                 transport.call_unordered(node, service, body, timeout).await

@@ -281,6 +281,7 @@ fn waits(recording: &mut Recording) {
         &[
             json!({"Wait": {"group": 4, "request": request, "limit": {"secs": 5, "nanos": 6}}}),
             json!({"Leave": {"group": 4, "request": request, "keeps_place": true}}),
+            json!({"Cancel": {"group": 4, "key": KEY, "owner": "ann"}}),
         ],
     );
     recording

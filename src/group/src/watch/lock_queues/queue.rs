@@ -1,18 +1,19 @@
 //! The queue of one lock: its places, their lifetimes, and the reservation of the free lock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_primitives::mutant;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::RequestId;
-use crate::limits::{LOCK_PLACE_KEPT, LOCK_RESERVATION_MAX};
+use super::{RequestId, call_of};
+use crate::limits::{LOCK_ENDED_CALLS_MAX, LOCK_PLACE_KEPT, LOCK_RESERVATION_MAX};
+use crate::watch::wait_table::WaitQueue;
 
 /// The owners that wait for one lock.
 #[derive(Debug, Default)]
-pub(super) struct LockQueue {
+pub(crate) struct LockQueue {
     /// The places, by the number of their arrival.
     places: BTreeMap<u64, Place>,
     /// The number of each owner's place.
@@ -29,6 +30,8 @@ struct Place {
     requests: BTreeMap<RequestId, RequestState>,
     /// Until when the place lasts without a request, because the last response has kept it.
     kept_until: Option<Instant>,
+    /// The latest calls whose responses have kept the place, oldest first.
+    ended_calls: VecDeque<u32>,
 }
 
 #[derive(Debug)]
@@ -47,6 +50,25 @@ impl RequestState {
 }
 
 impl Place {
+    /// Keeps the place for the call after that of `request`.
+    fn keep(&mut self, request: RequestId) {
+        self.kept_until = Some(Instant::now() + LOCK_PLACE_KEPT);
+        if !self.ended_calls.contains(&call_of(request)) {
+            if self.ended_calls.len() == LOCK_ENDED_CALLS_MAX {
+                self.ended_calls.pop_front();
+            }
+            self.ended_calls.push_back(call_of(request));
+        }
+    }
+
+    /// Notes a request that the place has not seen before. It is the call for which the place was kept,
+    /// unless it is a late hedge of an earlier one.
+    fn on_new_request(&mut self, request: RequestId) {
+        if !self.ended_calls.contains(&call_of(request)) {
+            self.kept_until = None;
+        }
+    }
+
     fn wake(&mut self) {
         for state in self.requests.values_mut() {
             if matches!(state, RequestState::Waiting(_)) {
@@ -71,11 +93,6 @@ impl Place {
 }
 
 impl LockQueue {
-    /// Returns the number of places.
-    pub(super) fn len(&self) -> usize {
-        self.places.len()
-    }
-
     pub(super) fn has_place(&self, owner: &str) -> bool {
         self.numbers.contains_key(owner)
     }
@@ -95,11 +112,11 @@ impl LockQueue {
             taken_at: Instant::now(),
             requests: BTreeMap::new(),
             kept_until: None,
+            ended_calls: VecDeque::new(),
         });
 
-        // A new request is the call for which the place was kept.
         if place.requests.insert(request, RequestState::Waiting(wakeup)).is_none() {
-            place.kept_until = None;
+            place.on_new_request(request);
         }
     }
 
@@ -118,12 +135,10 @@ impl LockQueue {
         let Some(place) = self.place_mut(owner) else { return };
         let had_joined = place.requests.remove(&request).is_some();
 
-        // A client cancels its hedge after the response that has kept the place, so the end of a request that
-        // had joined does not undo that. One that had not joined is the next call, and has failed.
         if keeps_place {
-            place.kept_until = Some(Instant::now() + LOCK_PLACE_KEPT);
+            place.keep(request);
         } else if !had_joined {
-            place.kept_until = None;
+            place.on_new_request(request);
         }
         self.remove_if_expired(owner);
     }
@@ -144,12 +159,6 @@ impl LockQueue {
     fn remove_if_expired(&mut self, owner: &str) {
         if self.place_mut(owner).is_some_and(|place| place.has_expired()) {
             self.remove(owner);
-        }
-    }
-
-    pub(super) fn remove_expired(&mut self) {
-        for (_, place) in self.places.extract_if(.., |_, place| place.has_expired()) {
-            self.numbers.remove(&place.owner);
         }
     }
 
@@ -189,10 +198,24 @@ impl LockQueue {
     pub(super) fn is_reserved_against(&self, owner: &str) -> bool {
         !self.has_reservation_ended() && self.places.values().next().is_some_and(|first| first.owner != owner)
     }
+}
+
+impl WaitQueue for LockQueue {
+    /// Returns the number of places.
+    fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Removes the expired places. Only the first place affects the others, so a check looks at no more.
+    fn sweep(&mut self) {
+        for (_, place) in self.places.extract_if(.., |_, place| place.has_expired()) {
+            self.numbers.remove(&place.owner);
+        }
+    }
 
     /// Returns when more requests must be woken if the lock stays free: at the end of the first place, or of
     /// the reservation.
-    pub(super) fn next_change(&self) -> Option<Instant> {
+    fn next_check(&self) -> Option<Instant> {
         if self.has_reservation_ended() {
             return None;
         }
@@ -209,12 +232,18 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::LockRequest;
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn join(queue: &mut LockQueue, owner: &str, request: u64) -> Receiver<()> {
+    /// The tens of a request's number count its copies, so 11 and 21 are hedges of the call 1.
+    fn id(request: u32) -> RequestId {
+        (1, LockRequest::number(request % 10, request / 10))
+    }
+
+    fn join(queue: &mut LockQueue, owner: &str, request: u32) -> Receiver<()> {
         let (wakeup, woken) = oneshot::channel();
-        queue.join(owner, (1, request), wakeup);
+        queue.join(owner, id(request), wakeup);
         woken
     }
 
@@ -223,7 +252,7 @@ mod tests {
     }
 
     fn order(queue: &mut LockQueue) -> String {
-        queue.remove_expired();
+        queue.sweep();
         queue.places.values().map(|place| &*place.owner).collect()
     }
 
@@ -249,9 +278,9 @@ mod tests {
     async fn place_ends_with_its_last_request() {
         let mut queue = LockQueue::default();
         let _requests = [("a", 1), ("b", 2), ("a", 3)].map(|(owner, id)| join(&mut queue, owner, id));
-        queue.leave("a", (1, 1), false);
+        queue.leave("a", id(1), false);
         assert_eq!(order(&mut queue), "ab");
-        queue.leave("a", (1, 3), false);
+        queue.leave("a", id(3), false);
         let _again = join(&mut queue, "a", 4);
         assert_eq!(order(&mut queue), "ba");
     }
@@ -261,8 +290,8 @@ mod tests {
         for (pause_ms, expected) in [(1_999, "ab"), (2_000, "ba")] {
             let mut queue = LockQueue::default();
             let _requests = [("a", 1), ("a", 2), ("b", 3)].map(|(owner, id)| join(&mut queue, owner, id));
-            queue.leave("a", (1, 1), true);
-            queue.leave("a", (1, 2), false);
+            queue.leave("a", id(1), true);
+            queue.leave("a", id(2), false);
 
             advance(pause_ms * MS).await;
             let _next_call = join(&mut queue, "a", 4);
@@ -271,19 +300,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn late_hedge_does_not_end_a_kept_place() {
+        for (hedge, joins) in [(11, true), (11, false), (12, true), (12, false)] {
+            let mut queue = LockQueue::default();
+            let _requests = [("a", 1), ("b", 3)].map(|(owner, id)| join(&mut queue, owner, id));
+            queue.leave("a", id(1), true);
+            drop(join(&mut queue, "a", 2));
+            queue.leave("a", id(2), true);
+
+            if joins {
+                drop(join(&mut queue, "a", hedge));
+            }
+            queue.leave("a", id(hedge), false);
+            assert_eq!(order(&mut queue), "ab", "{hedge} {joins}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn next_call_ends_a_kept_place_however_it_ends() {
         let endings: [fn(&mut LockQueue); 3] = [
             |queue| {
                 drop(join(queue, "a", 2));
-                queue.leave("a", (1, 2), false);
+                queue.leave("a", id(2), false);
             },
-            |queue| queue.leave("a", (1, 2), false),
+            |queue| queue.leave("a", id(2), false),
             |queue| queue.end_kept_place("a"),
         ];
         for end in endings {
             let mut queue = LockQueue::default();
             let _first_call = join(&mut queue, "a", 1);
-            queue.leave("a", (1, 1), true);
+            queue.leave("a", id(1), true);
             assert_eq!(order(&mut queue), "a");
             end(&mut queue);
             assert_eq!(order(&mut queue), "");
@@ -294,15 +340,15 @@ mod tests {
     async fn free_lock_is_reserved_for_two_seconds_in_total() {
         let mut queue = LockQueue::default();
         let mut requests = [("a", 1), ("b", 2), ("c", 3)].map(|(owner, id)| join(&mut queue, owner, id));
-        queue.leave("a", (1, 1), true);
+        queue.leave("a", id(1), true);
         advance(500 * MS).await;
         queue.on_free();
 
         // The first owner never returns, and the second is woken but makes no attempt.
-        assert_eq!(queue.next_change(), Some(Instant::now() + 1_500 * MS));
+        assert_eq!(queue.next_check(), Some(Instant::now() + 1_500 * MS));
         advance(1_500 * MS).await;
         queue.on_free();
-        assert_eq!(queue.next_change(), Some(Instant::now() + 500 * MS));
+        assert_eq!(queue.next_check(), Some(Instant::now() + 500 * MS));
         advance(499 * MS).await;
         queue.on_free();
         assert!(is_woken(&mut requests[1]) && !is_woken(&mut requests[2]) && queue.is_reserved_against("c"));
@@ -310,7 +356,7 @@ mod tests {
         advance(MS).await;
         queue.on_free();
         assert!(is_woken(&mut requests[2]) && !queue.is_reserved_against("new"));
-        assert_eq!(queue.next_change(), None);
+        assert_eq!(queue.next_check(), None);
 
         // The next release starts a new reservation.
         queue.on_held("c");
@@ -323,8 +369,8 @@ mod tests {
         let mut queue = LockQueue::default();
         drop([("a", 1), ("b", 2)].map(|(owner, id)| join(&mut queue, owner, id)));
         let _resumed = join(&mut queue, "b", 2);
-        queue.interrupt("a", (1, 1));
-        queue.interrupt("b", (1, 2));
+        queue.interrupt("a", id(1));
+        queue.interrupt("b", id(2));
 
         advance(1_999 * MS).await;
         assert_eq!(order(&mut queue), "ab");
