@@ -109,6 +109,11 @@ impl Idempotency {
             let mut sent = Sent(Vec::with_capacity(128 + command.bytes()));
             sent.add(&fence.as_ref().map(|fence| (fence.lock.user_key(), fence.number)));
             describe(&mut sent);
+            if let Some(fence) =
+                fence.as_ref().filter(|fence| fence.lock.namespace() != first.key.namespace())
+            {
+                sent.add(&fence.lock.namespace());
+            }
             key.request(first.scope(None), sent.as_bytes())
         });
         Write { command, fence: fence.map(Box::new), idempotency, refusal: self.refusal }

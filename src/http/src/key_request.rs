@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
 use quorate_node::errors::{invalid_value, nothing_written};
-use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, WriteOk, lock_key};
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, WriteOk};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Delete, Tags};
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
@@ -36,7 +36,7 @@ use crate::route::parameters::{
 };
 use crate::route::{HttpRoute, Input, parameters};
 use crate::write_request::WriteOperation;
-use crate::{AppState, etag, fill_lease, idempotency, key_path, response};
+use crate::{AppState, etag, fence, fill_lease, idempotency, key_path, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -175,8 +175,7 @@ impl FromRequestParts<AppState> for KeyWrite {
             let denied = Denied::Forbidden("this user may not write this key".into());
             return Err(in_namespace(&target.namespace)(denied).into());
         }
-        let fence = parse_fence(&parts.headers, caller, target.key.namespace())
-            .map_err(in_namespace(&target.namespace))?;
+        let fence = fence::parse(&app.node, &parts.headers, caller, target)?;
         let fill = fill_lease::parse_fill_token(&parts.headers)?;
         let idempotency = Idempotency::parse(parts, caller)?;
         let condition = etag::put_condition(&parts.headers)?;
@@ -189,7 +188,7 @@ impl Input for KeyWrite {
     fn declare(route: HttpRoute) -> HttpRoute {
         use ErrorKind::{DiskFull, InvalidValue, QuotaExceeded, StaleFence, VersionMismatch};
         let route = Idempotency::declare(KeyRequest::declare(route))
-            .params(&[&IF_MATCH, &parameters::FENCE, &FILL_TOKEN])
+            .params(&[&IF_MATCH, &parameters::FENCE, &parameters::FENCE_NAMESPACE, &FILL_TOKEN])
             .errors(&[VersionMismatch, StaleFence, QuotaExceeded, DiskFull, InvalidValue]);
         if route.method != Method::PUT {
             return route;
@@ -391,22 +390,4 @@ pub(crate) fn resolve_key(node: &ClusterNode, namespace: String, user_key: &[u8]
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
     Ok(NamespacedKey { namespace, key })
-}
-
-/// The header that makes a write conditional on a lock's fencing token.
-const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
-
-/// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
-/// The caller must be allowed to read the lock.
-pub(crate) fn parse_fence(
-    headers: &HeaderMap,
-    caller: &Caller,
-    namespace: NamespaceId,
-) -> Result<Option<Fence>> {
-    let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong = || bad_request("X-Quorate-Fence must have the form <lock name>=<fencing token>");
-    let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
-    let lock = lock_key(namespace, &key_path::decode(name).ok_or_else(wrong)?)?;
-    caller.check_key("get", KeyAccess::READ, &lock)?;
-    Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
 }

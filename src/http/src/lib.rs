@@ -18,6 +18,7 @@ mod collections;
 mod console;
 mod etag;
 mod extract;
+mod fence;
 mod fill_lease;
 mod handlers;
 mod idempotency;

@@ -92,8 +92,13 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
     };
     let mut error = Error::not_applied(kind, rejection.to_string()).group(group);
-    if let Rejection::VersionMismatch { current } = rejection {
-        error.current_version = *current;
+    match rejection {
+        Rejection::VersionMismatch { current } => error.current_version = *current,
+        Rejection::StaleFence { .. } => {
+            error.detail +=
+                ", or it is in another namespace, which a write must name in X-Quorate-Fence-Namespace";
+        }
+        _ => {}
     }
     error
 }

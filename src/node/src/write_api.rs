@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::slice;
 
 use quorate_api::error::{Error, ErrorKind, Outcome, Result};
+use quorate_primitives::key::Key;
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{
@@ -104,9 +105,9 @@ impl Node {
     /// Traces writes, and charges them to the rate limits of their namespaces.
     fn admit_writes(&self, writes: &[Command]) -> Result<()> {
         let Some(first) = writes.first() else { return Ok(()) };
-        trace::record_access(AccessKind::Write, writes.len(), first.key());
+        trace::record_access(AccessKind::Write, writes.len(), data_key(first));
 
-        let namespaces = writes.iter().filter_map(|write| Some(write.key()?.namespace()));
+        let namespaces = writes.iter().filter_map(|write| Some(data_key(write)?.namespace()));
         self.inner.requests.writer.admission.check_rate_limits(namespaces)
     }
 
@@ -230,6 +231,15 @@ impl Node {
                 *result = Ok(replayed);
             }
         }
+    }
+}
+
+/// Returns the first key of a write, apart from the lock of its fence, which may be in another namespace.
+#[inline]
+fn data_key(write: &Command) -> Option<&Key> {
+    match write {
+        Command::Guarded(Guarded { fence: Some(_), .. }) => write.keys().nth(1),
+        _ => write.key(),
     }
 }
 

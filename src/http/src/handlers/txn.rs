@@ -13,7 +13,6 @@ use quorate_auth::{Caller, KeyAccess};
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
 use quorate_primitives::GroupId;
-use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Branch, Command, Condition, FailedOperation, Get, Rejection, Reply};
 use serde::{Deserialize, Serialize};
@@ -22,16 +21,15 @@ use serde_json::value::RawValue;
 use super::batch::{self, BatchOperation};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
-use crate::key_request::parse_fence;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json};
 use crate::route::headers::GROUP_HEADERS;
-use crate::route::parameters::FENCE;
+use crate::route::parameters::{FENCE, FENCE_NAMESPACE};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::write_request::non_null;
-use crate::{AppState, idempotency, request_body, response};
+use crate::{AppState, fence, idempotency, request_body, response};
 
 /// The request body of an HTTP transaction.
 #[derive(Deserialize)]
@@ -86,10 +84,10 @@ pub(super) fn routes() -> Vec<HttpRoute> {
             .named("txn", "Compare keys, then execute either the `then` or the `else` operations")
             .details(
                 "The transaction is atomic, even across groups. If an operation of a branch with several writes \
-                 fails, none is applied, and the response is that operation's error. With X-Quorate-Fence, all \
-                 keys must be in the namespace of the lock, and a stale token prevents both branches.",
+                 fails, none is applied, and the response is that operation's error. A stale token in \
+                 X-Quorate-Fence prevents both branches.",
             )
-            .params(&[&FENCE])
+            .params(&[&FENCE, &FENCE_NAMESPACE])
             .json_body("TxnBody", example)
             .json_response(200, "The branch that was executed, and its results", GROUP_HEADERS, "TxnResults")
             .errors(&[BadKey, UnknownNamespace, InvalidValue, QuotaExceeded, DiskFull, StaleFence])
@@ -127,8 +125,7 @@ async fn txn(
     let written_targets = then.iter().chain(&otherwise).map(|(target, _)| target);
     let no_key = || bad_request("a transaction requires at least one comparison or operation");
     let first = compared.iter().map(|(target, _)| target).chain(written_targets).next().ok_or_else(no_key)?;
-    let fence = fence_of(&headers, &caller, &command, first.key.namespace())
-        .map_err(in_namespace(&first.namespace))?;
+    let fence = fence_of(&app, &headers, &caller, &command, first)?;
 
     let write = idempotency.write(command, fence, first, |sent| {
         sent.add(&("txn", compared.len(), then.len()));
@@ -146,17 +143,22 @@ async fn txn(
     idempotency::marked(respond(written, then, otherwise), is_stored)
 }
 
-/// Parses `X-Quorate-Fence`, which makes the transaction conditional on a lock's fencing token. As for a
-/// single key, the lock is in the namespace of the keys.
+/// Parses the headers that make the transaction conditional on a lock's fencing token.
 fn fence_of(
+    app: &AppState,
     headers: &HeaderMap,
     caller: &Caller,
     command: &Command,
-    namespace: NamespaceId,
+    first: &NamespacedKey,
 ) -> Result<Option<Fence>> {
-    let fence = parse_fence(headers, caller, namespace)?;
-    if fence.is_some() && command.keys().any(|key| key.namespace() != namespace) {
-        return Err(bad_request("with X-Quorate-Fence, all keys must be in the namespace of the lock"));
+    let fence = fence::parse(&app.node, headers, caller, first)?;
+    if fence.is_some()
+        && !headers.contains_key(fence::FENCE_NAMESPACE)
+        && command.keys().any(|key| key.namespace() != first.key.namespace())
+    {
+        return Err(bad_request(
+            "the keys are in several namespaces; name that of the lock in X-Quorate-Fence-Namespace",
+        ));
     }
     Ok(fence)
 }

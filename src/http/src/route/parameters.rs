@@ -146,6 +146,16 @@ pub(crate) const FENCE: Parameter = header(
     "Write only if the lock is still held with this fencing token: `<lock>=<fence>`",
     Pattern("^[A-Za-z0-9_.~-]{1,64}=[0-9]{1,19}$", "nightly=17"),
 );
+pub(crate) const FENCE_NAMESPACE: Parameter = header(
+    "X-Quorate-Fence-Namespace",
+    "With `X-Quorate-Fence`: the namespace of the lock, if it is not that of the keys",
+    Pattern("^[A-Za-z0-9_-]{1,64}$", "default"),
+);
+pub(crate) const CANCELLED_WAIT: Parameter = header(
+    "Quorate-Cancelled-Wait",
+    "`true`: the owner has cancelled a wait for the lock, so its attempts get 423 for the next ten seconds",
+    Choice(&["true", "false"]),
+);
 pub(crate) const FILL_LEASE: Parameter = query(
     "fill",
     "On a miss, request a fill lease of this duration to fetch the value from the origin. See the \

@@ -68,3 +68,59 @@ async fn invalid_lock_requests_are_rejected() {
     let refused = client.send("DELETE", "/v1/kv/$ns/lock:taken", &headers, "").await;
     refused.not_applied(412, "stale-fence");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fence_names_the_namespace_of_its_lock() {
+    let cluster = Cluster::single_with(|config| config.groups = 4).await;
+    let client = cluster.client(0);
+    client.put("/v1/namespaces/locks", "{}").await.json(200);
+    let lock = client.put("/v1/locks/locks/job", r#"{"owner":"a","ttl_ms":600000}"#).await.json(200);
+    let fence = format!("job={}", lock["fence"]);
+    let headers = [("X-Quorate-Fence", fence.as_str()), ("X-Quorate-Fence-Namespace", "locks")];
+
+    // The first key is in the lock's slot, and some of the others are in other groups.
+    let keys = ["%7Block:job%7D", "a", "b", "c", "d"];
+    let txn = r#"{"then":[{"op":"set","key":"a","value":2},{"op":"set","ns":"locks","key":"b","value":2}]}"#;
+    let write = async |key: &str, headers: &[(&str, &str)]| {
+        client.send("PUT", &format!("/v1/kv/default/{key}"), headers, r#"{"value":1}"#).await
+    };
+    for key in keys {
+        write(key, &headers).await.json(201);
+    }
+    client.send("POST", "/v1/txn", &headers, txn).await.json(200);
+
+    let unnamed = write("a", &headers[..1]).await.not_applied(412, "stale-fence");
+    assert!(unnamed["detail"].as_str().unwrap().contains("X-Quorate-Fence-Namespace"), "{unnamed}");
+    write("a", &headers[1..]).await.not_applied(400, "bad-request");
+    write("a", &[headers[0], ("X-Quorate-Fence-Namespace", "none")])
+        .await
+        .not_applied(404, "unknown-namespace");
+
+    // The namespace is part of the request that an idempotency key stands for.
+    let keyed = ("Idempotency-Key", "once");
+    write("a", &[headers[0], headers[1], keyed]).await.json(200);
+    assert_eq!(write("a", &[headers[0], keyed]).await.status, 422);
+
+    client.delete("/v1/locks/locks/job?owner=a").await.json(200);
+    for key in keys {
+        write(key, &headers).await.not_applied(412, "stale-fence");
+    }
+    client.send("POST", "/v1/txn", &headers, txn).await.not_applied(412, "stale-fence");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fenced_write_is_charged_to_the_namespace_of_its_key() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    client.put("/v1/namespaces/locks", "{}").await.json(200);
+    let lock = client.put("/v1/locks/locks/job", r#"{"owner":"a","ttl_ms":600000}"#).await.json(200);
+    client.patch("/v1/namespaces/locks", r#"{"operations_per_second": 1}"#).await.json(200);
+
+    let fence = format!("job={}", lock["fence"]);
+    let headers = [("X-Quorate-Fence", fence.as_str()), ("X-Quorate-Fence-Namespace", "locks")];
+    for key in 0..20 {
+        client.send("PUT", &format!("/v1/kv/default/{key}"), &headers, r#"{"value":1}"#).await.json(201);
+    }
+    cluster.stop().await;
+}
