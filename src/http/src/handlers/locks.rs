@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use axum::extract::{FromRequestParts, State};
-use axum::http::Method;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method};
 use quorate_api::error::Error;
 use quorate_api::error::ErrorKind::{
     BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, StaleFence, UnknownNamespace,
@@ -19,16 +19,20 @@ use quorate_state::command::{AcquireLock, Command, ReleaseLock};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::AppState;
 use crate::extract::{DataRequest, JsonBody, segment};
 use crate::idempotency::{Idempotency, marked};
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, json};
 use crate::route::RouteAccess::Keys;
-use crate::route::parameters::{KEEP_PLACE, OWNER, WAIT};
+use crate::route::parameters::{CANCELLED_WAIT, KEEP_PLACE, OWNER, WAIT};
 use crate::route::{HttpRoute, Input};
 use crate::write_request::non_null;
+use crate::{AppState, fence};
+
+/// The header of the release that follows a cancelled wait. It lacks the prefix `X-Quorate-`, because a node
+/// refuses the unknown headers with that prefix, and a release without this one is better than none.
+const CANCELLED_WAIT_HEADER: HeaderName = HeaderName::from_static("quorate-cancelled-wait");
 
 /// The request body of `PUT /v1/locks/{ns}/{name}`.
 #[derive(Debug, Deserialize)]
@@ -90,12 +94,12 @@ impl FromRequestParts<AppState> for LockRequest {
         let key = lock_key(number, name.as_bytes())?;
 
         // Permissions are those of the equivalent Redis commands.
-        let (command, access) = match parts.method {
-            Method::PUT => ("lock.acquire", KeyAccess::WRITE),
-            Method::DELETE => ("lock.release", KeyAccess::WRITE),
-            _ => ("get", KeyAccess::READ),
+        let permitted = match parts.method {
+            Method::PUT => caller.check_key("lock.acquire", KeyAccess::WRITE, &key),
+            Method::DELETE => caller.check_key("lock.release", KeyAccess::WRITE, &key),
+            _ => fence::check_may_inspect(&caller, &key),
         };
-        caller.check_key(command, access, &key).map_err(in_namespace(&namespace))?;
+        permitted.map_err(in_namespace(&namespace))?;
         Ok(Self { target: NamespacedKey { namespace, key }, name, query, deadline })
     }
 }
@@ -139,7 +143,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
             .errors(&[Locked, StaleFence, QuotaExceeded, DiskFull]),
         HttpRoute::delete(PATH, Keys, delete)
             .named("releaseLock", "Release a lock")
-            .params(&[&OWNER])
+            .params(&[&OWNER, &CANCELLED_WAIT])
             .returns::<Released>("The owner no longer holds the lock")
             .errors(&[DiskFull]),
     ]
@@ -186,7 +190,8 @@ async fn put(
             Err(Error::not_applied(Locked, detail).into())
         }
         Ok(LockResult::Reserved) => {
-            let detail = "the lock is free, but reserved for an earlier waiter; add ?wait= to queue for it";
+            let detail = "the lock is free, but reserved for an earlier waiter; add ?wait= to queue for it, \
+                          or use another owner if this one has just cancelled a wait";
             Err(Error::not_applied(Locked, detail).into())
         }
         Err(error) => Err(error.into()),
@@ -194,9 +199,20 @@ async fn put(
     marked(response, is_stored)
 }
 
-async fn delete(State(app): State<AppState>, request: LockRequest, idempotency: Idempotency) -> ApiResult {
+async fn delete(
+    State(app): State<AppState>,
+    request: LockRequest,
+    idempotency: Idempotency,
+    headers: HeaderMap,
+) -> ApiResult {
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
+
+    // No lock has a longer owner, and the leader would have to keep it in memory.
+    if is_cancelled_wait(&headers)? && idempotency.refusal.is_none() && owner.len() <= LOCK_OWNER_BYTES_MAX {
+        app.node.locks().cancel_wait(&request.target.key, owner, request.deadline).await;
+    }
+
     let release =
         Command::ReleaseLock(ReleaseLock { key: request.target.key.clone(), owner: owner.to_owned() });
     let written = app.node.write(request.write(&release, None, idempotency), request.deadline).await?;
@@ -204,4 +220,15 @@ async fn delete(State(app): State<AppState>, request: LockRequest, idempotency: 
     let is_stored = written.is_stored;
     let released = was_released(written).map_err(ApiError);
     marked(released.and_then(|released| json(&Released { released })), is_stored)
+}
+
+fn is_cancelled_wait(headers: &HeaderMap) -> Result<bool, Error> {
+    match headers.get(CANCELLED_WAIT_HEADER) {
+        None => Ok(false),
+        Some(value) if value == "false" => Ok(false),
+        Some(value) if value == "true" => Ok(true),
+        Some(value) => {
+            Err(bad_request(format!("Quorate-Cancelled-Wait must be true or false, got {value:?}")))
+        }
+    }
 }

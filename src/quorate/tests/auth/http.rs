@@ -46,6 +46,32 @@ async fn denial_names_the_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn right_to_acquire_a_lock_includes_fencing_with_it_and_inspecting_it() {
+    let secured = AuthCluster::single().await;
+    secured.as_root("PUT", "/v1/namespaces/locks", "{}").await.json(200);
+    let rules = ["~* +@all -@admin db=default", "(~lock:shop:* +lock.acquire +lock.release db=locks)"];
+    let (_, token) = secured.token("shop", &rules).await;
+    let authorization = format!("Bearer {token}");
+
+    for (name, write_status, read_status) in [("shop:a", 201, 200), ("other", 403, 403)] {
+        let path = format!("/v1/locks/locks/{name}");
+        let lock = secured.as_root("PUT", &path, r#"{"owner":"a","ttl_ms":600000}"#).await.json(200);
+        let fence = format!("{name}={}", lock["fence"]);
+        let headers = [
+            ("Authorization", authorization.as_str()),
+            ("X-Quorate-Fence", &fence),
+            ("X-Quorate-Fence-Namespace", "locks"),
+        ];
+
+        let written =
+            secured.cluster.client(0).send("PUT", "/v1/kv/default/a", &headers, r#"{"value":1}"#).await;
+        assert_eq!(written.status, write_status, "{name}");
+        assert_eq!(secured.call(Some(&token), "GET", &path, "").await.status, read_status, "{name}");
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn denial_does_not_wait_for_the_body() {
     let secured = AuthCluster::single().await;
     let (_, token) = secured.token("reader", &["%R~* +@all -@admin db=default"]).await;

@@ -151,6 +151,67 @@ async fn place_ends_with_its_connection_and_with_a_release_by_the_waiter() {
     cluster.stop().await;
 }
 
+async fn cancel(client: &Client, owner: &str) -> bool {
+    let headers = [("Quorate-Cancelled-Wait", "true")];
+    client.send("DELETE", &format!("{LOCK}?owner={owner}"), &headers, "").await.json(200)["released"] == true
+}
+
+/// Starts a request that waits for the lock, with an idempotency key if `call` is not empty.
+fn start_call(client: &Client, owner: &str, query: &str, call: &str) -> JoinHandle<HttpResponse> {
+    let (client, path, body, call) = (client.clone(), format!("{LOCK}{query}"), body(owner), call.to_owned());
+    tokio::spawn(async move {
+        let headers = [("Idempotency-Key", call.as_str())];
+        client.send("PUT", &path, &headers[..usize::from(!call.is_empty())], body).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attempt_that_the_release_of_a_cancelled_wait_has_overtaken_acquires_nothing() {
+    let cluster = Cluster::with_groups(3, 1).await;
+
+    for node in 0..3 {
+        let (owner, other_node) = (format!("late{node}"), cluster.client((node + 1) % 3));
+        assert!(!cancel(cluster.client(node), &owner).await);
+
+        for (query, call) in [("", "a"), ("?wait=60s&keep_place=true", "b")] {
+            let refused = start_call(other_node, &owner, query, &format!("{call}{node}")).await.unwrap();
+            refused.not_applied(423, "locked");
+            assert_eq!(refused.header("X-Quorate-Stored"), "true");
+        }
+        start_call(other_node, &owner, "?wait=60s", "").await.unwrap().not_applied(423, "locked");
+        other_node.get(LOCK).await.problem(404, "miss");
+    }
+
+    // A plain release cancels nothing, and a cancellation releases a lock that its owner has got.
+    let client = cluster.client(0);
+    assert!(!release(client, "plain").await);
+    acquire(client, "plain", "").await.json(200);
+    assert!(cancel(client, "plain").await);
+
+    let misspelt =
+        client.send("DELETE", &format!("{LOCK}?owner=a"), &[("Quorate-Cancelled-Wait", "1")], "").await;
+    misspelt.not_applied(400, "bad-request");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancellation_ends_a_request_whose_connection_stays_open() {
+    let cluster = Cluster::with_groups(3, 1).await;
+    acquire(cluster.client(0), "first", "").await.json(200);
+
+    for (node, call) in [(0, "a"), (1, "b"), (2, "c"), (0, ""), (1, ""), (2, "")] {
+        let owner = format!("gone{node}{call}");
+        let waiter = start_call(cluster.client(node), &owner, "?wait=60s&keep_place=true", call);
+        await_waiters(&cluster, 1).await;
+
+        assert!(!cancel(cluster.client((node + 1) % 3), &owner).await);
+        let ended = tokio::time::timeout(Duration::from_secs(20), waiter).await;
+        ended.expect("the request has kept waiting").unwrap().not_applied(423, "locked");
+        assert_eq!(leader(&cluster).await.lock_queues().waiters(), 0);
+    }
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_with_too_long_a_ttl_is_refused_without_waiting_and_loses_its_place() {
     let cluster = Cluster::single().await;
