@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack, cast
 
 from ._backend import Backend
-from ._lock import BaseLock
+from ._lock import BaseLock, checked_name
 from ._options import (
     CacheOptions,
     Duration,
@@ -28,6 +28,7 @@ from ._options import (
 )
 from ._read import Read
 from ._runtime import Runtime
+from ._types import LockHolder
 
 if TYPE_CHECKING:
     from redis.asyncio import Redis, RedisCluster
@@ -140,9 +141,24 @@ class BaseCache:
         if (distinct := distinct_tags(tags)) and (error := await self._backend_for(timeout).invalidate(distinct)):
             raise error
 
-    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10, timeout: Duration | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: Duration = 30,
+        wait: Duration = 10,
+        label: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Lock:
         """Returns a context manager. Entering it can raise LockTimeout, and leaving it LockLost."""
-        return Lock(self._backend_for(timeout), self._settings(), name, ttl, wait)
+        return Lock(self._backend_for(timeout), self._settings(), name, ttl, wait, label)
+
+    async def lock_holder(self, name: str, *, timeout: Duration | None = None) -> LockHolder | None:
+        """Returns the current owner of a lock with its label, or None if the lock is free."""
+        holder = await self._backend_for(timeout).lock_holder(checked_name(name))
+        if isinstance(holder, Exception):
+            raise holder
+        return holder
 
 
 class Cache(BaseCache):

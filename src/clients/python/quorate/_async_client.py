@@ -78,7 +78,7 @@ class Client(BaseCache):
         self._values = Values(options.get("serializer"))
         self._driver = AsyncioDriver()
         self._transport = transport = Transport(HttpOptions(endpoints, options), self._driver)
-        backend = HttpBackend(Runtime(), transport.options.timeout, lambda work: work(transport))
+        backend = HttpBackend(Runtime(), transport.options, lambda work: work(transport))
         super().__init__(backend, load_options(options, self._values))
 
     def __repr__(self) -> str:
@@ -91,8 +91,14 @@ class Client(BaseCache):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Closes the connections. Calls in flight and later calls raise Closed."""
-        self._transport.close()
+        """Closes the connections. Calls in flight and later calls raise Closed.
+
+        It first cancels the waits for locks, and waits up to a second for pending releases.
+        """
+        try:
+            await self._backend.releases.close()
+        finally:
+            self._transport.close()
         await self._driver.join()
 
     async def get(

@@ -11,7 +11,9 @@ from typing import NamedTuple, TypeAlias
 from ._breaker import Breaker
 from ._errors import CacheUnavailable
 from ._options import Duration, Key, Settings
+from ._releases import Releases
 from ._runtime import Runtime
+from ._types import LockHolder
 
 # The stored data and the fill token, as in the reply to CACHE.GET. The token is 0 for a hit and for a key that is known
 # to be absent, and None while another caller has the lease.
@@ -33,6 +35,9 @@ class Backend(ABC):
     The error is a CacheUnavailable if it is transient.
     """
 
+    namespace: str | None = None
+    """The name of the namespace. A Redis client knows only the number of its database."""
+
     def __init__(self, runtime: Runtime, timeout: float, block_seconds: float, lock_block_seconds: float) -> None:
         self.runtime = runtime
         self.timeout = timeout
@@ -41,6 +46,7 @@ class Backend(ABC):
         self.lock_block_seconds = lock_block_seconds
         self.scope: Hashable = object()  # Backends with equal scopes share their loads.
         self.breaker = Breaker()
+        self.releases = Releases(runtime)
 
     def with_timeout(self, timeout: Duration) -> "Backend":
         """Returns a backend whose requests have this timeout, except renewals and releases."""
@@ -102,6 +108,14 @@ class Backend(ABC):
     @abstractmethod
     async def release_lock(self, name: str, owner: str) -> bool | Exception:
         """Returns whether the owner still had the lock."""
+
+    @abstractmethod
+    async def cancel_lock_wait(self, name: str, owner: str) -> None:
+        """Gives up the lock or the place that a wait may have got, or may still get. The owner is never used again."""
+
+    @abstractmethod
+    async def lock_holder(self, name: str) -> LockHolder | None | Exception:
+        """Returns None if the lock is free."""
 
     @abstractmethod
     async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:

@@ -98,7 +98,7 @@ class RequestExpired(Refused):
 
 
 class DecodeError(Error):
-    """The serializer cannot read a cached value, which is left unchanged. `__cause__` is the serializer's error."""
+    """A stored value cannot be read, and is left unchanged. If a serializer has failed, `__cause__` is its error."""
 
 
 class WaitTimeout(Error):

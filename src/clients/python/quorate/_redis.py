@@ -5,6 +5,7 @@ the result with the lease's token. Except for `delete`, the methods return their
 """
 
 import inspect
+import json
 import random
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -14,9 +15,10 @@ from typing import Any, TypeAlias
 from redis import exceptions
 
 from ._backend import Backend, Fill, Lookup
-from ._errors import CacheFull, CacheUnavailable, is_outage
+from ._errors import CacheFull, CacheUnavailable, DecodeError, is_outage
 from ._options import Key, Settings
 from ._runtime import Runtime, ThreadRuntime
+from ._types import LockHolder
 
 Command: TypeAlias = Sequence[object]
 
@@ -24,10 +26,13 @@ _POOL_PAUSE_SECONDS = (0.002, 0.1)  # The first and the longest pause before a f
 _WAIT_SECONDS_MAX = 60  # The server refuses a longer WAIT.
 _DEFAULT_SOCKET_TIMEOUT_SECONDS = 5  # Recent versions of redis-py use this if the option is not given.
 # Sets KEYS[2] only if the lock KEYS[1] still has the fencing token ARGV[1]. The token is compared as text, because
-# Lua's numbers are floats.
+# Lua's numbers are floats. A label cannot match the pattern, because JSON escapes its quotes.
 _FENCED_SET = """local lock = redis.call('GET', KEYS[1])
 if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return false end
 return redis.call('SET', KEYS[2], unpack(ARGV, 2))"""
+# Returns the value and the TTL of the lock KEYS[1] at one moment.
+_READ_LOCK = """local lock = redis.call('GET', KEYS[1])
+return lock and {lock, redis.call('PTTL', KEYS[1])}"""
 
 # Exception classes are matched by name, because older versions of redis-py lack some. An error reply for which redis-py
 # has no class is matched by the code at the start of its message.
@@ -91,7 +96,20 @@ class RedisBackend(Backend):
 
     async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int, *, keep_place: bool) -> Any:
         wait = ("WAIT", wait_ms) if wait_ms else ()
-        return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *wait, wait_seconds=wait_ms / 1000)
+        is_cancelled = False
+
+        async def acquire() -> Any:
+            reply = await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *wait, wait_seconds=wait_ms / 1000)
+            if is_cancelled:
+                await self.release_lock(name, owner)
+            return reply
+
+        # The release of a cancelled caller can overtake this command, so the command ends first, and is released again.
+        try:
+            return await self.runtime.shield(acquire())
+        except BaseException:
+            is_cancelled = True
+            raise
 
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> Any:
         # LOCK.ACQUIRE by the same owner renews the lock, and takes no fencing token. If the lock was lost, it returns
@@ -100,6 +118,20 @@ class RedisBackend(Backend):
 
     async def release_lock(self, name: str, owner: str) -> bool | Exception:
         return _as_flag(await self._send("LOCK.RELEASE", name, owner))
+
+    async def cancel_lock_wait(self, name: str, owner: str) -> None:
+        await self.release_lock(name, owner)
+
+    async def lock_holder(self, name: str) -> LockHolder | None | Exception:
+        reply = await self._send("EVAL", _READ_LOCK, 1, f"lock:{name}")
+        if reply is None or isinstance(reply, Exception):
+            return reply
+
+        try:
+            lock = json.loads(reply[0])
+            return LockHolder(lock["owner"], int(lock["fence"]), reply[1])
+        except (ValueError, LookupError, TypeError, AttributeError):
+            return DecodeError(f"the key 'lock:{name}' contains a value that is not a lock: use another name")
 
     async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:
         expiry = ("KEEPTTL",) if ttl_ms is None else ("PX", ttl_ms)
@@ -145,8 +177,7 @@ class RedisBackend(Backend):
             except Exception as error:
                 if not _is_pool_full(error) or monotonic() >= deadline:
                     raise
-            # This event is never set, so this only sleeps.
-            await self.runtime.wait(self.runtime.event(), random.uniform(pause / 2, pause))
+            await self.runtime.sleep(random.uniform(pause / 2, pause))
             pause = min(2 * pause, pause_max)
 
 

@@ -50,6 +50,9 @@ class Runtime:
                 await event.wait()
         return bool(event.is_set())
 
+    async def sleep(self, seconds: float) -> None:
+        await self.wait(self.event(), seconds)  # This event is never set.
+
     def spawn(self, work: Coroutine[Any, Any, Any]) -> Any:
         """Starts background work. The result is false if the work was dropped, because no thread can start."""
         _tasks.add(task := asyncio.create_task(work))

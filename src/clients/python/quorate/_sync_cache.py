@@ -12,6 +12,7 @@ from ._backend import Backend
 from ._lock import BaseLock
 from ._options import CacheOptions, Duration, K, Key, Options, Tags, distinct_keys
 from ._runtime import ThreadRuntime, run
+from ._types import LockHolder
 
 if TYPE_CHECKING:
     from redis import Redis, RedisCluster
@@ -103,13 +104,29 @@ class BaseCache:
         """Removes the values that have any of these tags. A failure always raises."""
         run(self._cache.invalidate(tags, timeout=timeout))
 
-    def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10, timeout: Duration | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: Duration = 30,
+        wait: Duration = 10,
+        label: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Lock:
         """Returns a context manager that acquires the lock, renews it, and releases it.
 
         Entering it raises LockTimeout if the lock still has another owner after `wait`. Leaving it raises LockLost if
-        the lock was lost. If the process fails, the lock expires after `ttl`.
+        the lock was lost. If the process fails, the lock expires after `ttl`. `label` is a text of 1 to 200 bytes that
+        `lock_holder` shows, such as the name of the host. It need not be unique.
         """
-        return Lock(self._cache._backend_for(timeout), self._cache._settings(), name, ttl, wait)
+        return Lock(self._cache._backend_for(timeout), self._cache._settings(), name, ttl, wait, label)
+
+    def lock_holder(self, name: str, *, timeout: Duration | None = None) -> LockHolder | None:
+        """Returns the current owner of a lock with its label, or None if the lock is free.
+
+        The lock can have another owner by the time this returns, so only `lock` and fenced writes can protect work.
+        """
+        return run(self._cache.lock_holder(name, timeout=timeout))
 
 
 class Cache(BaseCache):

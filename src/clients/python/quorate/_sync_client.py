@@ -12,7 +12,7 @@ from ._http.transport import Transport
 from ._http.values import Values
 from ._http.watch import Feed
 from ._options import Duration, K, Key, Tags, distinct_keys, distinct_tags
-from ._runtime import ThreadRuntime
+from ._runtime import ThreadRuntime, run
 from ._sync_cache import BaseCache, Lock
 from ._types import (
     Compare,
@@ -77,6 +77,7 @@ class Client(BaseCache):
     A call is retried until its timeout, and a write is executed at most once. A failed call raises Refused or
     CacheUnavailable, and the `outcome` of a write's error shows whether it may have been applied. The outcome of an
     interrupted write is unknown. A write with `lock` is fenced: it raises StaleFence if that lock has been lost.
+    The lock may come from a client of another namespace.
     The `timeout` of a call replaces that of the client, and applies to each request of a scan, of many keys, of a load
     or of a lock, except renewals and releases.
 
@@ -92,7 +93,8 @@ class Client(BaseCache):
         async def execute(work: Work[Any]) -> Any:
             return driver.run(work(transport))
 
-        backend = HttpBackend(ThreadRuntime(), transport.options.timeout, execute)
+        backend = HttpBackend(ThreadRuntime(), transport.options, execute)
+        self._releases = backend.releases
         super().__init__(backend, load_options(options, self._values))
 
     def __repr__(self) -> str:
@@ -105,8 +107,14 @@ class Client(BaseCache):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections. Calls in flight and later calls raise Closed."""
-        self._transport.close()
+        """Closes the connections. Calls in flight and later calls raise Closed.
+
+        It first cancels the waits for locks, and waits up to a second for pending releases.
+        """
+        try:
+            run(self._releases.close())
+        finally:
+            self._transport.close()
 
     def get(self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None) -> Entry | None:
         """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""

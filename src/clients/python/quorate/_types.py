@@ -1,6 +1,6 @@
 """The operations and the results of the HTTP clients. Times are seconds or a `timedelta`, unless a name ends in `_ms`."""
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal, TypeAlias
 
 from ._errors import DecodeError, Refused
@@ -125,6 +125,23 @@ class Event:
     """The prefix of an `invalidate`, if it had one."""
     tag: str | None = None
     """The tag of an `invalidate`, if it had one."""
+
+
+@dataclass(frozen=True, slots=True)
+class LockHolder:
+    """The current owner of a lock."""
+
+    label: str | None = field(init=False)
+    """The text before the last colon of `owner`, or None if the lock has no label."""
+    owner: str
+    """It is unique to one acquisition."""
+    fence: int
+    """The owner's fencing token."""
+    expires_in_ms: int
+    """The time until the lock expires, unless it is renewed."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "label", self.owner.rpartition(":")[0] or None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,6 +136,56 @@ class SyncTests(unittest.TestCase):
             self.assertRaises(KeyboardInterrupt, client.get, self.key)
             self.assertEqual(rest.result(), b"")
 
+    def interrupt_wait(self, handler):
+        """Runs a program whose wait for a lock gets SIGUSR1, and checks that it sends a release before it exits."""
+        program = f"""
+import signal, sys, quorate
+client = quorate.Client(sys.argv[1], **{PATIENT})
+signal.signal(signal.SIGUSR1, {handler})
+with client.lock("job", wait=600):
+    pass
+"""
+        server, endpoint = self.silent_server()
+        process = self.enterContext(subprocess.Popen([sys.executable, "-c", program, endpoint], stderr=subprocess.PIPE))
+        self.addCleanup(process.kill)
+
+        # The first request is the probe, from which the client learns the cluster's clock. The second is the attempt.
+        connection = self.accept_request(server)
+        connection.sendall(b"HTTP/1.1 200 OK\r\nX-Quorate-Cluster-Time-Ms: 1\r\nContent-Length: 0\r\n\r\n")
+        self.assertIn(b"PUT /v1/locks/", connection.recv(4096))
+        process.send_signal(signal.SIGUSR1)
+
+        release = self.enterContext(server.accept()[0])
+        self.assertRegex(release.recv(4096), rb"(?s)^DELETE /v1/locks/.*Quorate-Cancelled-Wait: true")
+        return process.communicate(timeout=DEADLINE_SECONDS)[1]
+
+    def test_exit_after_a_keyboard_interrupt_waits_for_the_release(self):
+        self.assertIn(b"KeyboardInterrupt", self.interrupt_wait("signal.default_int_handler"))
+
+    def test_close_in_a_signal_handler_releases_the_wait_that_it_has_interrupted(self):
+        self.assertIn(b"Closed", self.interrupt_wait("lambda *_: client.close()"))
+
+    def test_close_in_a_forked_process_does_not_cancel_the_wait_of_its_parent(self):
+        def wait():
+            with waiter.lock(self.key, wait=DEADLINE_SECONDS) as lock:
+                return lock.fence
+
+        has_begun = threading.Event()
+        waiter = self.enterContext(quorate.Client(URL, on_attempt=lambda _: has_begun.set()))
+        with ThreadPoolExecutor() as pool:
+            with self.client.lock(self.key) as first:
+                second = pool.submit(wait)
+                has_begun.wait(DEADLINE_SECONDS)
+                with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+                    process = multiprocessing.get_context("fork").Process(target=waiter.close, daemon=True)
+                    process.start()
+                process.join(DEADLINE_SECONDS)
+            self.assertGreater(second.result(), first.fence)
+
+    def test_label_must_be_text(self):
+        self.assertRaises(TypeError, self.client.lock, self.key, label=b"web-1")
+        self.assertRaisesRegex(ValueError, "surrogate", self.client.lock, self.key, label="\ud800")
+
     def test_fenced_write_without_a_ttl_keeps_that_of_the_key(self):
         client, key = self.client, self.key
         with client.lock(key) as lock:

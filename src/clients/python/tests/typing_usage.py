@@ -24,7 +24,8 @@ def synchronous(client: redis.Redis | redis.RedisCluster) -> None:
     assert_type(name(1, short=True), str | None)
     name("1")  # type: ignore[arg-type]
 
-    with cache.lock("job", ttl=10) as lock:
+    with cache.lock("job", ttl=10, label="web-1") as lock:
+        assert_type(cache.lock_holder("job"), quorate.LockHolder | None)
         assert_type(lock.fence, int)
         assert_type(lock.lost.wait(1), bool)
         lock.set("report", [1])

@@ -39,13 +39,17 @@ class Fence(NamedTuple):
 
     lock_name: str
     token: int
+    namespace: str | None  # It is None for the lock of a Redis client, which counts as in the namespace of the write.
 
     @classmethod
     def of(cls, lock: BaseLock | None) -> "Fence | None":
-        return None if lock is None else cls(lock.name, lock.fence)
+        return None if lock is None else cls(lock.name, lock.fence, lock.namespace)
 
-    def headers(self) -> dict[str, str]:
-        return {"X-Quorate-Fence": f"{quote(self.lock_name, safe='')}={self.token}"}
+    def headers(self, write_namespace: str) -> dict[str, str]:
+        headers = {"X-Quorate-Fence": f"{quote(self.lock_name, safe='')}={self.token}"}
+        if self.namespace is not None and self.namespace != write_namespace:
+            headers["X-Quorate-Fence-Namespace"] = quote(self.namespace, safe="")
+        return headers
 
 
 def target(path: str, node_timeout: float, query: str = "") -> str:
@@ -116,7 +120,7 @@ async def write(
     if not isinstance(operation, Delete):
         request.body = encoding.to_json(encoding.body_fields(operation))
     if fence is not None:
-        request.headers |= fence.headers()
+        request.headers |= fence.headers(transport.options.namespace)
 
     conditions = [("If-Match", "*")] if isinstance(operation, Put) and operation.if_present else []
     if isinstance(operation, (Put, Delete)) and operation.if_version is not None:
@@ -207,7 +211,7 @@ async def transaction(
     if parts := compare or then or otherwise:
         request.key = encoding.key_bytes(parts[0].key)
     if fence is not None:
-        request.headers |= fence.headers()
+        request.headers |= fence.headers(namespace)
 
     send = transport.send_idempotent if request.kind is Kind.WRITE else transport.send
     return (await send(request)).value

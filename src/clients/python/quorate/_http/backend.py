@@ -13,10 +13,11 @@ from .._backend import Backend, Fill, Lookup
 from .._errors import CacheFull, Refused, is_outage
 from .._options import CacheOptions, Duration, Key, LoadOptions, Settings, milliseconds
 from .._runtime import Runtime
+from .._types import LockHolder
 from . import api, leases, many
 from .drivers import Driver
 from .encoding import value_fields
-from .options import ClientOptions
+from .options import ClientOptions, HttpOptions
 from .transport import Transport
 from .values import LoadSerializer, Values
 
@@ -36,8 +37,9 @@ def load_options(options: ClientOptions, values: Values) -> CacheOptions:
 class HttpBackend(Backend):
     """`execute` runs a coroutine with the driver of the client's Transport."""
 
-    def __init__(self, runtime: Runtime, timeout: float, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
-        super().__init__(runtime, timeout, _BLOCK_SECONDS, _BLOCK_SECONDS)
+    def __init__(self, runtime: Runtime, options: HttpOptions, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
+        super().__init__(runtime, options.timeout, _BLOCK_SECONDS, _BLOCK_SECONDS)
+        self.namespace = options.namespace
         self._execute = execute
         self._call_timeout: Duration | None = None
 
@@ -112,8 +114,14 @@ class HttpBackend(Backend):
     async def release_lock(self, name: str, owner: str) -> bool | Exception:
         return await self._call(lambda transport: leases.release_lock(transport, name, owner))
 
+    async def cancel_lock_wait(self, name: str, owner: str) -> None:
+        await self._call(lambda transport: leases.cancel_lock_wait(transport, name, owner))
+
+    async def lock_holder(self, name: str) -> LockHolder | None | Exception:
+        return await self._call(lambda transport: leases.lock_holder(transport, name, self._call_timeout))
+
     async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:
-        lock = api.Fence(name, fence)
+        lock = api.Fence(name, fence, self.namespace)
         return await self._call(
             lambda transport: leases.set_fenced(transport, lock, key, data, ttl_ms, self._call_timeout)
         )

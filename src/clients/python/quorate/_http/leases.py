@@ -12,7 +12,7 @@ from urllib.parse import quote
 from .._backend import Fill, Lookup
 from .._errors import CacheUnavailable, Refused, StaleFence, VersionMismatch
 from .._options import Duration, Key, Settings
-from .._types import Entry
+from .._types import Entry, LockHolder
 from . import api, encoding
 from .call import Call
 from .messages import Kind, Request, Response
@@ -147,8 +147,9 @@ def _lock_request(
 ) -> Request[T]:
     path = f"/v1/locks/{transport.options.namespace_segment}/{quote(name, safe='')}"
     target = api.hedged_target(transport, path, query, timeout)
+    kind = Kind.READ if method == "GET" else Kind.WRITE
     # The cluster stores a lock as the key `lock:NAME`, so that key decides which nodes to prefer.
-    return Request(Kind.WRITE, method, target, parse, key=f"lock:{name}".encode(), timeout=timeout)
+    return Request(kind, method, target, parse, key=f"lock:{name}".encode(), timeout=timeout)
 
 
 async def put_lock(
@@ -177,17 +178,41 @@ async def put_lock(
         raise
 
 
-async def release_lock(transport: Transport, name: str, owner: str) -> bool:
-    request = _lock_request(transport, "DELETE", name, f"&owner={owner}", lambda response: response.json()["released"])
+def _release_request(transport: Transport, name: str, owner: str) -> Request[bool]:
+    query = f"&owner={quote(owner, safe='')}"
+    request = _lock_request(transport, "DELETE", name, query, lambda response: bool(response.json()["released"]))
     request.is_urgent = True
-    return bool((await transport.send_idempotent(request)).value)
+    return request
+
+
+async def release_lock(transport: Transport, name: str, owner: str) -> bool:
+    return (await transport.send_idempotent(_release_request(transport, name, owner))).value
+
+
+async def cancel_lock_wait(transport: Transport, name: str, owner: str) -> None:
+    """The release can overtake an attempt of the wait. Its header makes the leader refuse such an attempt."""
+    request = _release_request(transport, name, owner)
+    request.headers["Quorate-Cancelled-Wait"] = "true"
+    await transport.send_idempotent(request)
+
+
+async def lock_holder(transport: Transport, name: str, timeout: Duration | None) -> LockHolder | None:
+    def parse(response: Response) -> LockHolder | None:
+        if response.status == 404:
+            return None
+        lock = response.json()
+        return LockHolder(lock["owner"], int(lock["fence"]), int(lock["expires_in_ms"]))
+
+    request = _lock_request(transport, "GET", name, "", parse, timeout)
+    request.accepts_miss = True
+    return (await transport.send(request)).value
 
 
 async def set_fenced(
     transport: Transport, fence: api.Fence, key: Key, data: bytes, ttl_ms: int | None, timeout: Duration | None
 ) -> bool:
     request = api.key_request(transport, "PUT", key, lambda response: response.json()["version"], timeout)
-    request.headers |= fence.headers()
+    request.headers |= fence.headers(transport.options.namespace)
     expiry: dict[str, Any] = {"keep_ttl": True} if ttl_ms is None else {"ttl_ms": ttl_ms}
     request.body = encoding.to_json(json.loads(data) | expiry)
 
