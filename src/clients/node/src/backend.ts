@@ -21,6 +21,12 @@ export type Fill = { data: Buffer | null; ttlMs: number | undefined; tags: strin
 /** One acquisition of a lock. `ended` is aborted when the owner no longer needs the lock. */
 export type Claim = { name: string; owner: string; ttlMs: number; ended: AbortSignal };
 
+/**
+ * One request of a wait for a lock. `isBusy` means that an earlier request has found another owner. With `keepsPlace`,
+ * another request will follow, so the owner should keep its place in the lock's queue until then.
+ */
+export type LockWait = Wait & { isBusy: boolean; keepsPlace: boolean };
+
 /** A request throws `CacheUnavailable` if it could succeed later, and any other error if it was refused. */
 export interface Backend {
   encode(value: unknown): Buffer;
@@ -47,9 +53,9 @@ export interface Backend {
 
   /**
    * Returns the fencing token, or null if another owner has the lock. It may first wait for a while, and must do so if
-   * an earlier request has found that the lock `isBusy`.
+   * the lock `isBusy`.
    */
-  acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null>;
+  acquireLock(claim: Claim, wait: LockWait): Promise<bigint | null>;
   /**
    * Returns the fencing token that the owner has now, or null. Any other result than `fence` means a loss. `validUntil`
    * is the `performance.now()` at which the lock expires without this renewal.
@@ -57,4 +63,8 @@ export interface Backend {
   renewLock(claim: Claim, fence: bigint, validUntil: number): Promise<bigint | null>;
   /** Returns whether the owner still had the lock. */
   releaseLock(claim: Claim): Promise<boolean>;
+  /** Gives up the lock or the place that a wait may have got, or may still get. The owner is never used again. */
+  cancelLockWait(claim: Claim): Promise<unknown>;
+  /** Makes the client's `close` wait for a release. A backend whose connection the application closes lacks this. */
+  delayClose?(release: Promise<unknown>): void;
 }

@@ -98,7 +98,7 @@ export class AbortError extends QuorateError {
   override name = "AbortError";
 }
 
-/** The serializer of a `Cache` cannot read a stored value, which is left unchanged. `cause` is its error. */
+/** A `Cache` cannot read a stored value, which is left unchanged. `cause` is the error of the serializer. */
 export class DecodeError extends QuorateError {
   override name = "DecodeError";
 }

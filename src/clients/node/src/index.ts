@@ -2,6 +2,7 @@ export { AbortError, ConnectionError, ProblemError, QuorateError, TimeoutError }
 export { CacheUnavailable, DecodeError, LockLost, LockTimeout, WaitTimeout } from "./errors.js";
 export type { Outcome, ProblemType } from "./errors.js";
 export type { LoadCallOptions, LoaderOptions, LoadOptions, LockOptions, Tags } from "./options.js";
+export type { LockHolder } from "./owner.js";
 
 export { Client } from "./http/client.js";
 export type * from "./http/types.js";

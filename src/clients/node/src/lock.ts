@@ -1,12 +1,12 @@
 // The acquisition, renewal and release of a distributed lock, for both `Client` and `Cache`. Each acquisition gets a
 // fencing token (`fence`), an increasing number by which the cluster rejects the writes of an earlier owner.
 
-import { randomUUID } from "node:crypto";
-import type { Backend, Claim } from "./backend.js";
+import type { Backend, Claim, LockWait } from "./backend.js";
 import { CacheUnavailable, ignore, ignoreUnavailable, LockLost, LockTimeout } from "./errors.js";
 import { abortSignal, callable, integer, LOCK_OPTIONS, record, text } from "./options.js";
 import type { Awaitable, LockOptions } from "./options.js";
-import { abortable, backoff, throwIfAborted, until, type Wait } from "./waiting.js";
+import { newOwner } from "./owner.js";
+import { abortable, backoff, throwIfAborted, until, WAIT_SLICE_MS } from "./waiting.js";
 
 /** Acquires the lock, and renews it until it is disposed of. `view` makes the object that the application gets. */
 export async function acquireLock<L extends object>(
@@ -24,7 +24,7 @@ export async function acquireLock<L extends object>(
     isDisposed = true;
     await holder.release();
   };
-  return { ...view(holder), [Symbol.asyncDispose]: dispose };
+  return Object.assign(view(holder), { [Symbol.asyncDispose]: dispose });
 }
 
 /** Runs `body` with the lock, and renews the lock meanwhile. Unlike with `await using`, its error hides a loss. */
@@ -47,7 +47,7 @@ export async function withLock<L, T>(
   return result;
 }
 
-/** One acquisition of a lock, with a random owner name. */
+/** One acquisition of a lock, with an owner name of its own. */
 export class Holder {
   fence = 0n;
   /** Aborted with a `LockLost` as soon as the lock may have another owner. */
@@ -60,29 +60,36 @@ export class Holder {
    * never later than the server counts it.
    */
   #validUntil = 0;
+  /** Whether a request of the wait has acquired the lock, or may have or still may. */
+  #mayOwn = false;
+  #hasPlace = false;
   #renewal: Promise<void> | undefined;
   #renewalTimer: NodeJS.Timeout | undefined;
   #expiryTimer: NodeJS.Timeout | undefined;
 
-  private constructor(private readonly backend: Backend, readonly name: string, private readonly ttlMs: number) {
-    this.#claim = { name, owner: randomUUID(), ttlMs, ended: this.#ended.signal };
+  private constructor(
+    private readonly backend: Backend,
+    readonly name: string,
+    owner: string,
+    private readonly ttlMs: number,
+  ) {
+    this.#claim = { name, owner, ttlMs, ended: this.#ended.signal };
   }
 
   /** Waits for the lock. The caller must `release` the result, which is renewed until then. */
   static async acquire(backend: Backend, name: string, options: LockOptions): Promise<Holder> {
-    const { ttlMs = 30_000, waitMs = 10_000, signal } = record(options, LOCK_OPTIONS);
-    const holder = new Holder(backend, text("lock name", name), integer("ttlMs", ttlMs, 1));
+    const { ttlMs = 30_000, waitMs = 10_000, label, signal } = record(options, LOCK_OPTIONS);
+    const holder = new Holder(backend, text("lock name", name), newOwner(label), integer("ttlMs", ttlMs, 1));
     integer("waitMs", waitMs, 0);
     throwIfAborted(abortSignal(signal));
 
     const acquiring = holder.#acquire(waitMs);
-    await abortable(acquiring, signal).catch((error) => {
-      // An attempt that is in flight, or whose outcome is unknown, may have acquired the lock. The release also
-      // gives up the owner's place in the lock's queue.
-      holder.#ended.abort();
-      acquiring.finally(() => holder.#end()).catch(ignore);
-      throw error;
-    });
+    const waiting = abortable(acquiring, signal);
+    // The release follows in the background. The client's `close` ends the wait, so it must expect that release too.
+    const settled = waiting.catch(() => holder.#cancelWait(acquiring).catch(ignore));
+    backend.delayClose?.(settled);
+
+    await waiting;
     return holder;
   }
 
@@ -90,7 +97,10 @@ export class Holder {
   async release(): Promise<void> {
     // A body that blocks the event loop also delays the expiry timer.
     if (performance.now() >= this.#validUntil) this.#lose("it was not renewed in time");
-    if ((await this.#end().catch(ignoreUnavailable)) === false) this.#lose("it was gone before its release");
+
+    const releasing = this.#end();
+    this.backend.delayClose?.(releasing);
+    if ((await releasing.catch(ignoreUnavailable)) === false) this.#lose("it was gone before its release");
     this.lost.signal.throwIfAborted();
   }
 
@@ -107,11 +117,12 @@ export class Holder {
 
     for (let attempt = 0; !this.#ended.signal.aborted; attempt++) {
       try {
-        if (await this.#tryToAcquire({ deadline, attempt }, isBusy)) return;
+        const keepsPlace = until(deadline) > WAIT_SLICE_MS;
+        if (await this.#tryToAcquire({ deadline, attempt, isBusy, keepsPlace })) return;
         isBusy = true;
       } catch (error) {
         if (!(error instanceof CacheUnavailable) || performance.now() >= deadline) throw error;
-        await backoff({ deadline, attempt });
+        await abortable(backoff({ deadline, attempt }), this.#ended.signal);
         continue;
       }
 
@@ -121,9 +132,14 @@ export class Holder {
     }
   }
 
-  async #tryToAcquire(wait: Wait, isBusy: boolean): Promise<boolean> {
+  async #tryToAcquire(wait: LockWait): Promise<boolean> {
     let sent = performance.now();
-    let fence = await this.backend.acquireLock(this.#claim, wait, isBusy);
+    let fence = await this.backend.acquireLock(this.#claim, wait).catch((error) => {
+      this.#mayOwn ||= error.outcome !== "not_applied";
+      throw error;
+    });
+    this.#mayOwn ||= fence !== null;
+    this.#hasPlace = fence === null && wait.keepsPlace;
 
     // The TTL is counted from the request. After a long wait, little of it would be left without a renewal.
     if (fence !== null && performance.now() - sent > this.ttlMs / 3 && !this.#ended.signal.aborted) {
@@ -172,11 +188,23 @@ export class Holder {
     this.lost.abort(new LockLost(`the lock "${this.name}" with fencing token ${this.fence} is lost: ${reason}`));
   }
 
-  /** Stops the renewal and releases the lock. Returns whether this owner still had it. */
-  async #end(): Promise<boolean> {
+  /** Ends the wait, the renewal and the timers. */
+  #stop(): void {
     this.#ended.abort();
     clearTimeout(this.#renewalTimer);
     clearTimeout(this.#expiryTimer);
+  }
+
+  /** Ends a wait that was aborted or has failed, and gives up whatever it may have got. */
+  async #cancelWait(acquiring: Promise<void>): Promise<void> {
+    this.#stop();
+    await acquiring.catch(ignore);
+    if (this.#mayOwn || this.#hasPlace) await this.backend.cancelLockWait(this.#claim);
+  }
+
+  /** Stops the renewal and releases the lock. Returns whether this owner still had it. */
+  async #end(): Promise<boolean> {
+    this.#stop();
 
     // Over the Redis protocol, a renewal that arrived after the release would acquire the lock again.
     await this.#renewal;

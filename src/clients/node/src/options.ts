@@ -44,6 +44,8 @@ export interface LockOptions {
   ttlMs?: number | undefined;
   /** How long to wait for the lock; 0 tries once. Default: 10 s. */
   waitMs?: number | undefined;
+  /** A text of 1 to 200 bytes that `lockHolder` shows, such as the name of the host. It need not be unique. */
+  label?: string | undefined;
   /** Ends the wait with an `AbortError`. It has no effect after the lock has been acquired. */
   signal?: AbortSignal | undefined;
 }
@@ -51,7 +53,7 @@ export interface LockOptions {
 const LOAD_OPTIONS = ["ttlMs", "refreshMs", "absentTtlMs", "waitMs", "failOpen"];
 export const LOADER_OPTIONS = [...LOAD_OPTIONS, "leaseMs", "loadMaxMs"];
 const CALL_OPTIONS = [...LOAD_OPTIONS, "tags", "signal"];
-export const LOCK_OPTIONS = ["ttlMs", "waitMs", "signal"];
+export const LOCK_OPTIONS = ["ttlMs", "waitMs", "label", "signal"];
 
 export function invalid(name: string, value: unknown, expected: string): TypeError {
   return new TypeError(`invalid ${name} ${inspect(value, { depth: 0 })}: expected ${expected}`);

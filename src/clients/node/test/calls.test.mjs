@@ -427,6 +427,43 @@ test("a lock that is disposed of twice is released once", async (t) => {
   assert.equal(node.requests.length, 2);
 });
 
+test("the end of a client's block ends its calls at once, and waits for the release of its wait", async (t) => {
+  const [attempt, release] = [Promise.withResolvers(), Promise.withResolvers()];
+  const node = await serve(t, attempt.resolve, release.resolve);
+  const client = connect(t, [node]);
+  const wait = assert.rejects(client.lock("l"), { name: "AbortError" });
+  await attempt.promise;
+
+  const events = [];
+  const disposal = client[Symbol.asyncDispose]().then(() => events.push("closed"));
+  await assert.rejects(client.get("k"), { name: "AbortError" });
+  const response = await release.promise;
+  events.push("released");
+  response.end(JSON.stringify({ released: false }));
+
+  await Promise.all([wait, disposal]);
+  assert.deepEqual([events, methods(node)], [["released", "closed"], ["PUT", "DELETE"]]);
+});
+
+test("every write of one key takes the lock of another namespace, and a batch takes none", async (t) => {
+  const written = { status: 200, body: { version: 1, released: true } };
+  const node = await serve(t, GRANTED, written);
+  const client = connect(t, [node]);
+  await using lock = await connect(t, [node], { namespace: "a b" }).lock("l");
+
+  await client.compareAndSwap("k", 1n, 2, { lock });
+  await client.touch("k", 1000, { lock });
+  const fences = node.requests.map(({ headers }) => [headers["x-quorate-fence"], headers["x-quorate-fence-namespace"]]);
+  assert.deepEqual(fences.slice(1), [["l=7", "a%20b"], ["l=7", "a%20b"]]);
+
+  await assert.rejects(client.set("k", 1, { lock: { fence: 7n } }), TypeError);
+  await assert.rejects(client.set("k", 1, { lock: null }), TypeError);
+  await assert.rejects(client.setMany([["k", 1]], { lock }), TypeError);
+  await assert.rejects(client.batch([{ op: "set", key: "k", value: 1, lock }]), TypeError);
+  await assert.rejects(client.lock("l", { label: "\ud800" }), TypeError);
+  assert.equal(node.requests.length, 3);
+});
+
 test("a read sends its consistency and its own timeout", async (t) => {
   const node = await serve(t, refusal(404, "miss"), results(problem(404, "miss")));
   const client = connect(t, [node]);

@@ -81,5 +81,10 @@ export async function useScopes(): Promise<[bigint, number]> {
   await using redisLock = await cache.lock("{job}", { waitMs: 0 });
   // @ts-expect-error: `withLock` releases its lock itself.
   await client.withLock("other", {}, (lock) => lock[Symbol.asyncDispose]());
+  await client.set("report", 1, { lock: httpLock });
+  // @ts-expect-error: The lock of a `Cache` has no namespace.
+  await client.set("report", 1, { lock: redisLock });
+  (await client.lockHolder("job"))?.fence satisfies bigint | undefined;
+  (await cache.lockHolder("job"))?.label satisfies string | null | undefined;
   return [httpLock.fence, redisLock.fence];
 }

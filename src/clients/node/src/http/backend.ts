@@ -2,11 +2,12 @@
 // right to do that, and which a fill token identifies. The fill is the write that stores the value with that token.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Backend, Claim, Fill, Lookup, Reader } from "../backend.js";
+import type { Backend, Claim, Fill, LockWait, Lookup, Reader } from "../backend.js";
 import { Breaker } from "../breaker.js";
 import { CacheUnavailable, full, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
+import { type LockHolder, lockHolder } from "../owner.js";
 import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
 import type { Request } from "./connections.js";
@@ -76,13 +77,12 @@ export class HttpBackend implements Backend {
     return this.#loading(this.#sendWithToken("PUT", key, token, body));
   }
 
-  async acquireLock({ name, owner, ttlMs }: Claim, { deadline }: Wait): Promise<bigint | null> {
+  async acquireLock({ name, owner, ttlMs, ended }: Claim, { deadline, keepsPlace }: LockWait): Promise<bigint | null> {
     const waitMs = performance.now() < deadline ? until(deadline, WAIT_SLICE_MS) : 0;
     const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs }, waitMs, expects: "fence" };
-    // Another call will follow, so the owner keeps its place in the lock's queue until then.
-    if (until(deadline) > WAIT_SLICE_MS) message.query = { keep_place: "true" };
+    if (keepsPlace) message.query = { keep_place: "true" };
 
-    const body = await this.#sendForLock(message, this.dispatcher.limits(), "locked");
+    const body = await this.#sendForLock(message, this.dispatcher.limits({ signal: ended }), "locked");
     return body ? BigInt(body.fence) : null;
   }
 
@@ -93,8 +93,30 @@ export class HttpBackend implements Backend {
     return (await this.#sendForLock(message, limits, "stale-fence")) ? fence : null;
   }
 
-  async releaseLock({ name, owner }: Claim): Promise<boolean> {
-    const message = { ...this.#forLock("DELETE", name), query: { owner }, expects: "released", isExempt: true };
+  releaseLock(claim: Claim): Promise<boolean> {
+    return this.#release(claim, {});
+  }
+
+  /** The release can overtake an attempt of the wait. Its header makes the leader refuse such an attempt. */
+  cancelLockWait(claim: Claim): Promise<unknown> {
+    return this.#release(claim, { "Quorate-Cancelled-Wait": "true" });
+  }
+
+  delayClose(release: Promise<unknown>): void {
+    this.dispatcher.delayClose(release);
+  }
+
+  async lockHolder(name: string, limits: Limits): Promise<LockHolder | null> {
+    const reply = await this.dispatcher.read({ ...this.#forLock("GET", name), expects: "owner" }, limits);
+    if (problemType(reply.response) === "miss") return null;
+
+    const { owner, fence, expires_in_ms: expiresInMs } = bodyOf(reply);
+    return lockHolder(owner, BigInt(fence), expiresInMs);
+  }
+
+  async #release({ name, owner }: Claim, headers: Record<string, string>): Promise<boolean> {
+    const message = { ...this.#forLock("DELETE", name), query: { owner }, headers, expects: "released" };
+    message.isExempt = message.outlivesClose = true;
     return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
   }
 

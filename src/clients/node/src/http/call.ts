@@ -56,6 +56,8 @@ export interface Route {
 export interface Plan extends Limits, Route {
   request: Request;
   isWrite?: boolean;
+  /** Whether the call continues while the client's `close` waits for the releases of locks. */
+  outlivesClose?: boolean | undefined;
   /** The time for which the server may wait on purpose. */
   waitMs?: number | undefined;
   /**
@@ -134,6 +136,7 @@ export class Call {
 
   #timer: SilenceTimer | undefined;
   readonly #wake = () => this.#advance();
+  readonly #closed: AbortSignal;
   readonly #unsubscribeFromSignal: () => void;
   readonly #unsubscribeFromClose: () => void;
   #resolve!: (reply: Reply) => void;
@@ -146,7 +149,8 @@ export class Call {
     });
     this.#hedgeDelayMs = hedgeDelayOf(shared, plan);
     this.#unsubscribeFromSignal = onAbort(plan.signal, this.#wake);
-    this.#unsubscribeFromClose = onAbort(shared.connections.closed, this.#wake);
+    this.#closed = plan.outlivesClose ? shared.connections.closed : shared.connections.closing;
+    this.#unsubscribeFromClose = onAbort(this.#closed, this.#wake);
 
     shared.budget.callStarted();
     this.#retryAt = this.#startedAt;
@@ -176,7 +180,7 @@ export class Call {
     const now = performance.now();
 
     if (signal?.aborted) return this.#abort(aborted(signal));
-    if (this.shared.connections.closed.aborted) return this.#abort(new AbortError("the client is closed"));
+    if (this.#closed.aborted) return this.#abort(new AbortError("the client is closed"));
     if (now >= this.#deadline()) return this.#fail();
 
     if (this.#stopAt !== undefined) {

@@ -4,11 +4,13 @@ import { LoadingCache } from "../loading.js";
 import { acquireLock, type Holder, withLock } from "../lock.js";
 import { flag, integer, invalid, list, LOADER_OPTIONS, record, text } from "../options.js";
 import type { Awaitable, LockOptions, Tags } from "../options.js";
+import type { LockHolder } from "../owner.js";
 import { until } from "../waiting.js";
 import { HttpBackend } from "./backend.js";
 import { sendBatch } from "./batch.js";
 import type { Limits } from "./call.js";
 import { bodyOf, Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
+import { fenced, type Headers, registerLock } from "./fence.js";
 import { sendAll } from "./many.js";
 import { array, decodeResult, encodeComparison, encodeOperation, hasWrite, readQuery } from "./operations.js";
 import { incrementFields, setFields, touchFields, version, writeResultOf } from "./operations.js";
@@ -16,22 +18,20 @@ import { type Body, isRefusal, outcomeOf, problemType } from "./response.js";
 import type { CallOptions, ClientLock, ClientOptions, DeleteOptions, Entry, IncrementOptions, Key } from "./types.js";
 import type { Operation, OperationResults, ScanOptions, SetOptions, SwapOptions, Transaction } from "./types.js";
 import type { ReadOptions, TransactionResult, Value, ValueOptions } from "./types.js";
-import type { Voters, Watch, WatchOptions, WriteResult } from "./types.js";
+import type { Voters, Watch, WatchOptions, WriteOptions, WriteResult } from "./types.js";
 import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
 import { ResumingWatch } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key", "maxConnections"];
 const ATTEMPT_OPTIONS = ["timeoutMs", "hedgeDelayMs", "discovery", "onAttempt"];
 const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, ...ATTEMPT_OPTIONS, ...LOADER_OPTIONS];
-const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl"];
+const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl", "lock"];
 const SET_OPTIONS = [...SWAP_OPTIONS, "ifVersion", "ifAbsent", "ifPresent"];
 
 const PAGE_SIZE_MAX = 1000;
 const VOTER_CHANGE_TIMEOUT_MS = 60_000;
 /** How often a change of voters, which runs in the cluster as an operation with an id, is checked for its end. */
 const OPERATION_POLL_MS = 100;
-
-type Headers = Record<string, string>;
 
 /**
  * A client of Quorate's HTTP API. It retries and hedges each call until its deadline, so the failure of one node is
@@ -81,7 +81,7 @@ export class Client extends LoadingCache {
    * @throws `ProblemError` of the type `version-mismatch` if a condition is false.
    */
   set(key: Key, value: unknown, options: SetOptions = {}): Promise<WriteResult> {
-    return this.#set(key, value, options, {});
+    return this.#fenced(options, (fence) => this.#set(key, value, options, fence));
   }
 
   /** Stores the value if the key still has this version. Returns null if it has another version, or is missing. */
@@ -106,7 +106,7 @@ export class Client extends LoadingCache {
    * @throws `ProblemError` of the type `version-mismatch` if `ifVersion` is false.
    */
   delete(key: Key, options: DeleteOptions = {}): Promise<boolean> {
-    return this.#delete(key, options, {});
+    return this.#fenced(options, (fence) => this.#delete(key, options, fence));
   }
 
   /**
@@ -115,20 +115,12 @@ export class Client extends LoadingCache {
    * @throws `ProblemError` of the type `not-a-number` if the key has another value than an integer.
    */
   increment(key: Key, options: IncrementOptions = {}): Promise<bigint> {
-    return this.#increment(key, options, {});
+    return this.#fenced(options, (fence) => this.#increment(key, options, fence));
   }
 
   /** Sets the TTL of a key, in milliseconds from now. Returns whether the key existed. */
-  async touch(key: Key, ttlMs: number, options?: CallOptions): Promise<boolean> {
-    const body = touchFields(ttlMs);
-    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key)), body, expects: "version" };
-    try {
-      bodyOf(await this.#dispatcher.write(message, this.#dispatcher.limits(options)));
-      return true;
-    } catch (error) {
-      if (isRefusal(error, "miss")) return false;
-      throw error;
-    }
+  touch(key: Key, ttlMs: number, options?: WriteOptions): Promise<boolean> {
+    return this.#fenced(options, (fence) => this.#touch(key, ttlMs, options, fence));
   }
 
   /**
@@ -181,9 +173,9 @@ export class Client extends LoadingCache {
    */
   transaction<const Then extends readonly Operation[] = [], const Else extends readonly Operation[] = []>(
     transaction: Transaction<Then, Else>,
-    options?: CallOptions,
+    options?: WriteOptions,
   ): Promise<TransactionResult<Then, Else>> {
-    return this.#transaction(transaction, options, {});
+    return this.#fenced(options, (fence) => this.#transaction(transaction, options, fence));
   }
 
   /** Iterates over the keys of the namespace, in no particular order. The pages are not one snapshot. */
@@ -257,6 +249,14 @@ export class Client extends LoadingCache {
     return acquireLock(this.#backend, name, options, (holder) => this.#lock(holder));
   }
 
+  /**
+   * Returns the current owner of a lock with its label, or null if the lock is free. The lock can have another owner by
+   * the time this returns, so only `lock`, `withLock` and fenced writes can protect work.
+   */
+  async lockHolder(name: string, options?: CallOptions): Promise<LockHolder | null> {
+    return this.#backend.lockHolder(text("lock name", name), this.#dispatcher.limits(options));
+  }
+
   /** Lists the members of a Raft group. */
   async voters(group: number, options?: CallOptions): Promise<Voters> {
     const message: Message = { method: "GET", path: votersPath(group), expects: "voters" };
@@ -277,44 +277,69 @@ export class Client extends LoadingCache {
     await this.#changeVoters({ method: "DELETE", path: `${votersPath(group)}/${id("node", node)}` }, options);
   }
 
-  /** Closes all connections. Open watches, calls in flight and later calls fail with an `AbortError`. */
-  close(): void {
-    this.#dispatcher.close();
+  /**
+   * Closes all connections, after it has waited up to a second for the pending releases of locks. Open watches, waits
+   * for locks, calls in flight and later calls fail with an `AbortError`. Await it before `process.exit`.
+   */
+  close(): Promise<void> {
+    return this.#dispatcher.close();
   }
 
-  /** Calls `close` at the end of a block that has declared the client with `using` or `await using`. */
+  /** Awaits `close` at the end of a block that has declared the client with `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /** Starts `close` at the end of a block that has declared the client with `using`. */
   [Symbol.dispose](): void {
-    this.close();
+    void this.close();
+  }
+
+  #fenced<T>(options: WriteOptions | undefined, write: (fence: Headers) => Promise<T>): Promise<T> {
+    return options?.lock === undefined ? write({}) : fenced(options.lock, this.#dispatcher.namespace, write);
   }
 
   async #set(key: Key, value: unknown, options: SetOptions, fence: Headers): Promise<WriteResult> {
     const limits = this.#dispatcher.limits(options, SET_OPTIONS);
     const body = setFields(value, options);
-    if (flag("keepTtl", options.keepTtl ?? false)) body.keep_ttl = true;
+    const keepsTtlByDefault = options.lock !== undefined && options.ttlMs === undefined;
+    if (flag("keepTtl", options.keepTtl ?? keepsTtlByDefault)) body.keep_ttl = true;
 
     const message = this.#dispatcher.forKey("PUT", keyBytes(key), { ...conditionHeaders(options), ...fence });
     return writeResultOf(bodyOf(await this.#dispatcher.write({ ...message, body, expects: "version" }, limits)));
   }
 
   async #delete(key: Key, options: DeleteOptions, fence: Headers): Promise<boolean> {
-    const limits = this.#dispatcher.limits(options, ["ifVersion"]);
+    const limits = this.#dispatcher.limits(options, ["ifVersion", "lock"]);
     const message = this.#dispatcher.forKey("DELETE", keyBytes(key), { ...conditionHeaders(options), ...fence });
     return bodyOf(await this.#dispatcher.write({ ...message, expects: "deleted" }, limits)).deleted;
   }
 
+  async #touch(key: Key, ttlMs: number, options: WriteOptions | undefined, fence: Headers): Promise<boolean> {
+    const body = touchFields(ttlMs);
+    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key), fence), body, expects: "version" };
+    try {
+      bodyOf(await this.#dispatcher.write(message, this.#dispatcher.limits(options, ["lock"])));
+      return true;
+    } catch (error) {
+      if (isRefusal(error, "miss")) return false;
+      throw error;
+    }
+  }
+
   async #increment(key: Key, options: IncrementOptions, fence: Headers): Promise<bigint> {
-    const limits = this.#dispatcher.limits(options, ["by", "ttlMs"]);
+    const limits = this.#dispatcher.limits(options, ["by", "ttlMs", "lock"]);
     const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key), fence), body: incrementFields(options) };
     return BigInt(bodyOf(await this.#dispatcher.write({ ...message, expects: "value" }, limits)).value);
   }
 
   async #transaction<Then extends readonly Operation[], Else extends readonly Operation[]>(
     transaction: Transaction<Then, Else>,
-    options: CallOptions | undefined,
+    options: WriteOptions | undefined,
     headers: Headers,
   ): Promise<TransactionResult<Then, Else>> {
     const dispatcher = this.#dispatcher;
-    const limits = dispatcher.limits(options);
+    const limits = dispatcher.limits(options, ["lock"]);
     const { compare = [], then = [], else: otherwise = [] } = record(transaction, ["compare", "then", "else"]);
     const body = {
       compare: array("compare", compare).map((comparison) => encodeComparison(dispatcher.namespace, comparison)),
@@ -348,27 +373,20 @@ export class Client extends LoadingCache {
 
   /** Returns the application's lock. Its writes carry the fencing token, so they are refused after a loss. */
   #lock(holder: Holder): ClientLock {
-    const fence = { "X-Quorate-Fence": `${percentEncode(holder.name)}=${holder.fence}` };
-    const fenced = async <T>(write: () => Promise<T>): Promise<T> => {
-      holder.lost.signal.throwIfAborted();
-      try {
-        return await write();
-      } catch (error) {
-        throw isRefusal(error, "stale-fence") ? holder.refused() : error;
-      }
-    };
-
-    return {
+    const lock: ClientLock = {
       fence: holder.fence,
       signal: holder.lost.signal,
-      set: (key, value, options = {}) => {
-        const keepTtl = options.keepTtl ?? options.ttlMs === undefined;
-        return fenced(() => this.#set(key, value, { ...options, keepTtl }, fence));
-      },
-      delete: (key, options = {}) => fenced(() => this.#delete(key, options, fence)),
-      increment: (key, options = {}) => fenced(() => this.#increment(key, options, fence)),
-      transaction: (transaction, options) => fenced(() => this.#transaction(transaction, options, fence)),
+      set: (key, value, options) => this.set(key, value, withOwnLock(options)),
+      delete: (key, options) => this.delete(key, withOwnLock(options)),
+      increment: (key, options) => this.increment(key, withOwnLock(options)),
+      transaction: (transaction, options) => this.transaction(transaction, withOwnLock(options)),
     };
+    // Options that are no object stay as they are, so that the call refuses them.
+    const withOwnLock = <T extends CallOptions>(options = {} as T): T =>
+      typeof options === "object" && options !== null ? { ...options, lock } : options;
+
+    registerLock(lock, holder, this.#dispatcher.namespace);
+    return lock;
   }
 
   async #changeVoters(message: Message, options: CallOptions | undefined): Promise<void> {

@@ -44,8 +44,11 @@ export class Connections {
   readonly #secureContext: () => tls.SecureContext;
   readonly #sockets = new Set<net.Socket>();
   readonly #closing = new AbortController();
-  /** Aborted when the client is closed. */
-  readonly closed: AbortSignal = this.#closing.signal;
+  readonly #closed = new AbortController();
+  /** Aborted when the client's `close` is called. */
+  readonly closing: AbortSignal = this.#closing.signal;
+  /** Aborted when `close` has stopped waiting for the releases of locks. */
+  readonly closed: AbortSignal = this.#closed.signal;
 
   constructor({ token, secureContext, limit, hedgeDelayMs }: ConnectionSettings) {
     if (token !== undefined && typeof token !== "function") checkToken(token);
@@ -92,8 +95,13 @@ export class Connections {
     return isTls ? https.request(options) : http.request(options);
   }
 
-  close(): void {
+  /** Ends the calls, except those that `outlivesClose` marks. */
+  beginClose(): void {
     this.#closing.abort();
+  }
+
+  close(): void {
+    this.#closed.abort();
     for (const socket of this.#sockets) socket.destroy();
   }
 }

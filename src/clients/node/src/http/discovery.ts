@@ -63,7 +63,7 @@ export class Discovery {
     const deadline = this.#refreshedAt + timeoutMs;
 
     const { response } = await execute(this.shared, { request: TOPOLOGY, services, timeoutMs, deadline });
-    if (!isSuccess(response) || this.shared.connections.closed.aborted) return;
+    if (!isSuccess(response) || this.shared.connections.closing.aborted) return;
 
     this.#learn(response.body as Topology);
     for (const node of this.#nodes) void this.#verify(node);

@@ -1,5 +1,5 @@
 import { randomBytes } from "node:crypto";
-import { AbortError, QuorateError } from "../errors.js";
+import { AbortError, ignore, QuorateError } from "../errors.js";
 import { stringifyJson } from "../json.js";
 import { abortSignal, callable, flag, integer, record, text } from "../options.js";
 import { throwIfAborted } from "../waiting.js";
@@ -26,13 +26,15 @@ const SERVER_TIMEOUT_MAX_MS = 60_000;
 const SERVER_TIMEOUT_SHARE = 0.8;
 /** The node's share of the timeout of a call that is never hedged. The rest leaves time to try a second node. */
 export const UNHEDGED_TIMEOUT_SHARE = 0.5;
+/** How long `close` waits for the pending releases of locks. */
+const CLOSE_WAIT_MAX_MS = 1000;
 
 const CALL_OPTIONS = ["signal", "timeoutMs"];
 
 /** The request of a call, before it is encoded. */
 export interface Message
   extends Omit<Request, "body" | "isAnonymous" | "token" | "isBackground">,
-    Pick<Plan, "waitMs" | "examine"> {
+    Pick<Plan, "waitMs" | "examine" | "outlivesClose"> {
   query?: Record<string, string | undefined>;
   body?: Body | undefined;
   /** The key whose replicas discovery prefers. */
@@ -58,6 +60,7 @@ export class Dispatcher {
   readonly #given: Service[];
   readonly #shared: Shared;
   readonly #discovery: Discovery | undefined;
+  readonly #pendingReleases = new Set<Promise<unknown>>();
   #latestProbe: SharedProbe | undefined;
 
   constructor(options: ClientOptions) {
@@ -171,11 +174,27 @@ export class Dispatcher {
   }
 
   get isClosed(): boolean {
-    return this.#shared.connections.closed.aborted;
+    return this.#shared.connections.closing.aborted;
   }
 
-  close(): void {
-    this.#shared.connections.close();
+  /** Makes `close` wait for the release of a lock, or for a wait that may end with one. */
+  delayClose(release: Promise<unknown>): void {
+    const ended: Promise<unknown> = release.catch(ignore).then(() => this.#pendingReleases.delete(ended));
+    this.#pendingReleases.add(ended);
+  }
+
+  /** Ends the calls at once, and closes the connections after the pending releases. */
+  async close(): Promise<void> {
+    const { connections } = this.#shared;
+    connections.beginClose();
+
+    if (this.#pendingReleases.size > 0) {
+      const limit = Promise.withResolvers<void>();
+      const timer = setTimeout(limit.resolve, CLOSE_WAIT_MAX_MS);
+      await Promise.race([Promise.all(this.#pendingReleases), limit.promise]);
+      clearTimeout(timer);
+    }
+    connections.close();
   }
 
   async #probeBeforeWrite(plan: Plan): Promise<Response> {
@@ -189,7 +208,7 @@ export class Dispatcher {
 
   /** Copies the fields one by one, because spreading objects of many shapes is a large share of a call's CPU time. */
   #plan(message: Message, { deadline, timeoutMs, signal }: Limits): Plan {
-    const { method, headers, query, body, expects, progressMs, key, waitMs, examine } = message;
+    const { method, headers, query, body, expects, progressMs, key, waitMs, examine, outlivesClose } = message;
 
     const serverTimeoutMs = Math.ceil(timeoutMs * (message.timeoutShare ?? SERVER_TIMEOUT_SHARE));
     let path = `${message.path}?timeout=${Math.min(SERVER_TIMEOUT_MAX_MS, serverTimeoutMs)}ms`;
@@ -202,7 +221,7 @@ export class Dispatcher {
     const isExempt = message.isExempt || Boolean(waitMs) || progressMs !== undefined;
     const encoded = body && Buffer.from(stringifyJson(body));
     const request = { method, path, headers, body: encoded, expects, progressMs, isExempt };
-    return { deadline, timeoutMs, signal, request, services: this.#servicesFor(key), waitMs, examine };
+    return { deadline, timeoutMs, signal, request, services: this.#servicesFor(key), waitMs, examine, outlivesClose };
   }
 
   #servicesFor(key?: Buffer): Service[] {

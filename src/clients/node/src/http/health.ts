@@ -31,7 +31,7 @@ export function checkHealth(connections: Connections, services: readonly Service
 
 /** Restores the endpoint if it is ready. A discovered address is trusted if it shows the id of its cluster. */
 export function probe(connections: Connections, endpoint: Endpoint): void {
-  if (endpoint.isBeingProbed || connections.closed.aborted) return;
+  if (endpoint.isBeingProbed || connections.closing.aborted) return;
   endpoint.isBeingProbed = true;
   endpoint.probedAt = performance.now();
 

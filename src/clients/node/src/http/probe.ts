@@ -16,6 +16,8 @@ export class SharedProbe {
 
   constructor(private readonly shared: Shared, { deadline, timeoutMs, services, allows }: Limits & Route) {
     this.#plan = { request: PROBE, services, allows, examine, deadline, timeoutMs, signal: this.#unneeded.signal };
+    // The release of a lock may need the cluster time.
+    this.#plan.outlivesClose = true;
     this.#call = new Call(shared, this.#plan);
     this.#call.reply.catch(ignore);
   }

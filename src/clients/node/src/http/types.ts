@@ -69,6 +69,15 @@ export interface CallOptions {
   timeoutMs?: number | undefined;
 }
 
+/** The options of a write of one key, or of a transaction. */
+export interface WriteOptions extends CallOptions {
+  /**
+   * Fences the write, which throws `LockLost` if this lock was lost. The lock may come from a client of another
+   * namespace. Without `ttlMs`, `set` and `compareAndSwap` then keep the key's TTL.
+   */
+  lock?: ClientLock | undefined;
+}
+
 /** The options of a read. */
 export interface ReadOptions extends CallOptions {
   /**
@@ -109,7 +118,7 @@ export interface ValueOptions {
 }
 
 /** The options of `compareAndSwap`. */
-export interface SwapOptions extends CallOptions, ValueOptions {
+export interface SwapOptions extends WriteOptions, ValueOptions {
   /** Keeps the TTL of an existing key. It excludes `ttlMs`. */
   keepTtl?: boolean | undefined;
 }
@@ -125,13 +134,13 @@ export interface SetOptions extends SwapOptions {
 }
 
 /** The options of `delete`. */
-export interface DeleteOptions extends CallOptions {
+export interface DeleteOptions extends WriteOptions {
   /** Deletes only if the key has this version. Otherwise the error is `version-mismatch`. */
   ifVersion?: bigint | undefined;
 }
 
 /** The options of `increment`. */
-export interface IncrementOptions extends CallOptions {
+export interface IncrementOptions extends WriteOptions {
   /** The signed 64-bit amount. Default: 1. */
   by?: number | bigint | undefined;
   /** The TTL of a counter that this call creates. An existing counter keeps its TTL. */

@@ -1,8 +1,9 @@
 import { isUtf8 } from "node:buffer";
-import type { Backend, Claim, Fill, Lookup } from "../backend.js";
+import type { Backend, Claim, Fill, LockWait, Lookup } from "../backend.js";
 import { DecodeError, ignore } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
+import { type LockHolder, lockHolder } from "../owner.js";
 import type { Wait } from "../waiting.js";
 import type { BlockingWait, Command, Transport } from "./transport.js";
 
@@ -29,12 +30,18 @@ export const json: Serializer = {
 };
 
 // Sets KEYS[2] only if the lock KEYS[1], which is stored as a JSON object, still has the fencing token ARGV[1].
-// The token is compared as text, because Lua's numbers are floats.
+// The token is compared as text, because Lua's numbers are floats. A label cannot match the pattern, because JSON
+// escapes its quotes.
 const FENCED_SET = `
 local lock = redis.call('GET', KEYS[1])
 if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[2], unpack(ARGV, 2))
 return 1`;
+
+// Returns the value and the TTL of the lock KEYS[1] at one moment.
+const READ_LOCK = `
+local lock = redis.call('GET', KEYS[1])
+return lock and {lock, redis.call('PTTL', KEYS[1])}`;
 
 /** An integer in a reply is a string if ioredis has the option `stringNumbers`. */
 type Integer = number | string;
@@ -109,8 +116,8 @@ export class RedisBackend implements Backend {
    * A wait needs a connection of its own, so the first request does not wait. A place in the lock's queue ends with its
    * command, so the others wait for as long as they can.
    */
-  acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null> {
-    return this.#acquire(claim, isBusy ? { ...wait, sliceMs: LOCK_WAIT_MAX_MS, signal: claim.ended } : undefined);
+  acquireLock(claim: Claim, wait: LockWait): Promise<bigint | null> {
+    return this.#acquire(claim, wait.isBusy ? { ...wait, sliceMs: LOCK_WAIT_MAX_MS, signal: claim.ended } : undefined);
   }
 
   /**
@@ -134,6 +141,22 @@ export class RedisBackend implements Backend {
 
   async releaseLock({ name, owner }: Claim): Promise<boolean> {
     return Number(await this.#send("LOCK.RELEASE", name, owner)) !== 0;
+  }
+
+  cancelLockWait(claim: Claim): Promise<unknown> {
+    return this.releaseLock(claim);
+  }
+
+  async lockHolder(name: string): Promise<LockHolder<number> | null> {
+    const key = `lock:${this.prefix}${name}`;
+    const reply = await this.transport.send<[Buffer, Integer] | null>(key, ["EVAL", READ_LOCK, "1", key]);
+    if (reply === null) return null;
+
+    const lock = json.loads(reply[0]) as { owner?: unknown; fence?: unknown } | null;
+    if (typeof lock?.owner !== "string" || lock.fence === undefined) {
+      throw new DecodeError(`the key "${key}" contains a value that is not a lock: use another name`);
+    }
+    return lockHolder(lock.owner, Number(lock.fence), Number(reply[1]));
   }
 
   /** Stores a value atomically with a check of the lock. Returns whether the lock still had this fencing token. */

@@ -2,6 +2,7 @@ import { LoadingCache } from "../loading.js";
 import { acquireLock, type Holder, withLock } from "../lock.js";
 import { callable, integer, invalid, list, LOADER_OPTIONS, record, text, ttl } from "../options.js";
 import type { Awaitable, LoaderOptions, LockOptions, Tags } from "../options.js";
+import type { LockHolder } from "../owner.js";
 import { json, RedisBackend, type Serializer } from "./backend.js";
 import { Adapter, type RedisClient } from "./clients.js";
 import { Transport } from "./transport.js";
@@ -75,6 +76,11 @@ export class Cache extends LoadingCache {
    */
   lock(name: string, options: LockOptions = {}): Promise<Lock & AsyncDisposable> {
     return acquireLock(this.#backend, name, options, (holder) => this.#lock(holder));
+  }
+
+  /** Returns the current owner of a lock with its label, or null if the lock is free. */
+  async lockHolder(name: string): Promise<LockHolder<number> | null> {
+    return this.#backend.lockHolder(text("lock name", name));
   }
 
   #lock(holder: Holder): Lock {
