@@ -514,7 +514,7 @@ func (c *call) connectionFailure() Error {
 func (c *Client) interruption(ctx context.Context) *Error {
 	switch {
 	case c.lifetime.Err() != nil:
-		return &Error{Kind: ErrCanceled, Detail: "the client is closed"}
+		return closedError()
 	case errors.Is(ctx.Err(), context.Canceled):
 		return &Error{Kind: ErrCanceled, Detail: "the caller has stopped waiting", cause: ctx.Err()}
 	}

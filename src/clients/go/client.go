@@ -55,6 +55,7 @@ type Client struct {
 	discovery discovery
 	flights   flights
 	breaker   breaker
+	releases  pendingReleases
 }
 
 // New checks the options, and fails with ErrInvalid if one is wrong. It does not connect, so it succeeds even if
@@ -110,7 +111,11 @@ func New(options Options) (*Client, error) {
 
 // Close ends all calls and watches with ErrCanceled, and closes the connections. Locks are no longer renewed, and
 // are reported as lost, so release them first.
+//
+// Close first cancels the waits for locks, and waits up to a second for pending releases. Call it before the process
+// exits, or the lock of a cancelled wait can stay acquired for its TTL.
 func (c *Client) Close() {
+	c.releases.close()
 	c.close()
 	for _, h := range c.hosts() {
 		h.remove()

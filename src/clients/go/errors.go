@@ -140,6 +140,8 @@ func withOutcome(err error, outcome Outcome) error {
 	return &changed
 }
 
+func closedError() *Error { return &Error{Kind: ErrCanceled, Detail: "the client is closed"} }
+
 func invalid(format string, arguments ...any) *Error {
 	return &Error{Kind: ErrInvalid, Detail: fmt.Sprintf(format, arguments...)}
 }

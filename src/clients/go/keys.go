@@ -23,14 +23,14 @@ func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (En
 }
 
 // Set writes a value: a string, a []byte, a Value, or anything else as JSON. It replaces the key's TTL and tags.
-// It takes the options TTL, KeepTTL, Tags, IfVersion, IfAbsent and IfPresent.
+// It takes the options TTL, KeepTTL, Tags, IfVersion, IfAbsent, IfPresent and FencedBy.
 func (c *Client) Set(ctx context.Context, key string, value any, options ...Option) (Written, error) {
-	body, err := write[entryBody](ctx, c, OpSet(key, value, options...), nil)
+	body, err := write[entryBody](ctx, c, OpSet(key, value, options...))
 	return body.written(), err
 }
 
 // CompareAndSwap writes a value if the key has this version. It returns false, and no error, if the key has another
-// version or is missing. It takes the options TTL, KeepTTL and Tags.
+// version or is missing. It takes the options TTL, KeepTTL, Tags and FencedBy.
 func (c *Client) CompareAndSwap(
 	ctx context.Context, key string, version uint64, value any, options ...Option,
 ) (written Written, swapped bool, err error) {
@@ -41,25 +41,25 @@ func (c *Client) CompareAndSwap(
 	return written, err == nil, err
 }
 
-// Delete deletes a key, and reports whether it existed. It takes the option IfVersion.
+// Delete deletes a key, and reports whether it existed. It takes the options IfVersion and FencedBy.
 func (c *Client) Delete(ctx context.Context, key string, options ...Option) (existed bool, err error) {
-	body, err := write[entryBody](ctx, c, OpDelete(key, options...), nil)
+	body, err := write[entryBody](ctx, c, OpDelete(key, options...))
 	return body.Deleted, err
 }
 
 // Increment adds to a counter, and returns its new value. A missing key starts at 0, and a value that is not an
-// integer fails with ErrNotANumber. It takes the options TTL and IfVersion.
+// integer fails with ErrNotANumber. It takes the options TTL, IfVersion and FencedBy.
 func (c *Client) Increment(ctx context.Context, key string, by int64, options ...Option) (int64, error) {
-	body, err := write[counterBody](ctx, c, OpIncrement(key, by, options...), nil)
+	body, err := write[counterBody](ctx, c, OpIncrement(key, by, options...))
 	if err != nil {
 		return 0, err
 	}
 	return *body.Value, nil
 }
 
-// Touch sets the TTL of a key, and reports whether the key exists. It takes the option IfVersion.
+// Touch sets the TTL of a key, and reports whether the key exists. It takes the options IfVersion and FencedBy.
 func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration, options ...Option) (exists bool, err error) {
-	_, err = write[entryBody](ctx, c, OpTouch(key, ttl, options...), nil)
+	_, err = write[entryBody](ctx, c, OpTouch(key, ttl, options...))
 	if errors.Is(err, ErrMiss) && errors.Is(err, ErrNotApplied) {
 		return false, nil
 	}
@@ -98,15 +98,15 @@ func (c *Client) invalidate(ctx context.Context, body object) error {
 	return err
 }
 
-// write executes one operation, with the fencing token of a lock unless that is nil.
-func write[B responseBody](ctx context.Context, c *Client, op Op, lock *Lock) (body B, err error) {
+// write executes one operation.
+func write[B responseBody](ctx context.Context, c *Client, op Op) (body B, err error) {
 	r, err := c.writeRequest(op)
 	if err != nil {
 		return body, err
 	}
 
 	r.decode = decodeAs[B]
-	response, err := c.doFenced(ctx, r, lock)
+	response, err := c.doFenced(ctx, r, op.lock)
 	if err != nil {
 		return body, err
 	}

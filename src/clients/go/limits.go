@@ -20,6 +20,10 @@ const (
 	serverTimeoutMax = time.Minute
 	// serverWaitMax caps the ?wait= for a lock or for another caller's load, so that a silent node is soon noticed.
 	serverWaitMax = time.Second
+	// closeWaitMax is how long Close waits for the pending releases of locks.
+	closeWaitMax = time.Second
+	// labelBytesMax limits the label of a lock. The cluster limits an owner to 256 bytes, including the random id.
+	labelBytesMax = 200
 	// validityMargin is how long after the call's deadline a node may still execute a write.
 	validityMargin = 2 * time.Second
 	// clockSampleMax is the longest round trip whose response replaces the client's estimate of the cluster's clock.

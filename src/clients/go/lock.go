@@ -35,17 +35,49 @@ type Lock struct {
 // ErrLocked. Waiters get the lock in the order of their arrival. The lock expires ttl after its last renewal, so it is
 // freed even if this process crashes.
 //
-// The context limits only the acquisition. The lock is renewed until Release is called.
-func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
+// The context limits only the acquisition. The lock is renewed until Release is called. Lock takes the option Label.
+func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration, options ...LockOption) (*Lock, error) {
 	if name == "" || ttl < time.Millisecond {
 		return nil, invalidWrite("a lock needs a name and a TTL of at least 1ms, but has %q and %v", name, ttl)
 	}
-	owner, err := randomID()
+	owner, err := newOwner(options)
 	if err != nil {
 		return nil, err
 	}
 	l := &Lock{client: c, name: name, owner: owner, ttl: ttl}
 
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	end := c.releases.begin(cancel)
+	if c.releases.hasBegunClosing() {
+		end()
+		return nil, withOutcome(closedError(), ErrNotApplied)
+	}
+
+	start, needsRelease, err := l.wait(ctx, wait)
+	if c.releases.hasBegunClosing() {
+		err = withOutcome(closedError(), ErrUnknownOutcome)
+	}
+	if err != nil && needsRelease {
+		go func() {
+			defer end()
+			l.cancelWait()
+		}()
+		return nil, err
+	}
+	end()
+	if err != nil {
+		return nil, err
+	}
+
+	l.ctx, l.cancel = context.WithCancel(c.lifetime)
+	go l.keepRenewed(start)
+	return l, nil
+}
+
+// wait makes calls until the owner has the lock, and returns the moment from which its TTL counts. needsRelease is true
+// if the owner has or may have the lock, or a place in its queue.
+func (l *Lock) wait(ctx context.Context, wait time.Duration) (start time.Time, needsRelease bool, err error) {
 	// A wait delays the call's hedge, so the first call leaves half of the context's time for another node.
 	waitUntil, callWaitMax := time.Now().Add(wait), serverWaitMax
 	if deadline, ok := ctx.Deadline(); ok {
@@ -55,28 +87,20 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 	for hasPlace := false; ; callWaitMax = serverWaitMax {
 		left := time.Until(waitUntil)
 		isLast := left <= 0 || left <= callWaitMax
-		start, err := l.acquire(ctx, shorter(left, callWaitMax), !isLast)
-		if err == nil {
-			l.ctx, l.cancel = context.WithCancel(c.lifetime)
-			go l.keepRenewed(start)
-			return l, nil
+		start, err = l.acquire(ctx, shorter(left, callWaitMax), !isLast)
+		if err == nil || errors.Is(err, ErrUnknownOutcome) {
+			return start, true, err
 		}
 
 		// ErrStaleFence means that a slow acquisition had expired before its first renewal, so the lock is
 		// requested again.
-		isBusy := errors.Is(err, ErrLocked) || errors.Is(err, ErrStaleFence)
-		isUnknown := errors.Is(err, ErrUnknownOutcome)
-		if isUnknown || !isBusy {
-			// The release also gives up the place in the queue. If it fails, the place and the lock expire.
-			if isUnknown || hasPlace {
-				go l.sendRelease()
-			}
-			return nil, err
+		if !errors.Is(err, ErrLocked) && !errors.Is(err, ErrStaleFence) {
+			return start, hasPlace, err
 		}
 
 		// Only a last call ends the wait, because any other one leaves the owner a place in the queue.
 		if isLast && !time.Now().Before(waitUntil) {
-			return nil, err
+			return start, false, err
 		}
 		hasPlace = !isLast
 	}
@@ -105,18 +129,15 @@ func (l *Lock) Err() error {
 // Set is Client.Set, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
 // Without the option TTL, the key keeps the TTL that it has.
 func (l *Lock) Set(ctx context.Context, key string, value any, options ...Option) (Written, error) {
-	op := OpSet(key, value, options...)
-	if op.fields["ttl_ms"] == nil {
-		op.fields["keep_ttl"] = true
-	}
-
-	body, err := write[entryBody](ctx, l.client, op, l)
-	return body.written(), err
+	return l.client.Set(ctx, key, value, append(append([]Option{}, options...), FencedBy(l))...)
 }
 
 // Txn is Client.Txn, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
 // An OpSet replaces the TTL of its key, because the HTTP API cannot keep a TTL in a transaction.
-func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return l.client.txn(ctx, txn, l) }
+func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
+	txn.FencedBy = l
+	return l.client.Txn(ctx, txn)
+}
 
 // Release stops the renewals and frees the lock. It fails with ErrLockLost if the lock was lost before. After any
 // other error, the lock expires within its TTL. A second call only returns the same result.
@@ -129,6 +150,9 @@ func (l *Lock) Release(context.Context) error {
 }
 
 func (l *Lock) release() error {
+	end := l.client.releases.begin(nil)
+	defer end()
+
 	l.mutex.Lock()
 	l.isReleased = true
 	l.mutex.Unlock()
@@ -136,7 +160,7 @@ func (l *Lock) release() error {
 	// A lock that counts as lost may still have this owner, so it is released in any case. A renewal in flight is
 	// harmless, because it names the fencing token.
 	l.cancel()
-	wasOwner, err := l.sendRelease()
+	wasOwner, err := l.sendRelease(l.request(http.MethodDelete))
 
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
@@ -219,8 +243,15 @@ func (l *Lock) renew(ctx context.Context) error {
 	return err
 }
 
-func (l *Lock) sendRelease() (wasOwner bool, err error) {
+// cancelWait gives up the lock or the place that a wait may have got. The release can overtake an attempt of the wait,
+// so its header makes the leader refuse such an attempt. If the release fails, the place and the lock expire.
+func (l *Lock) cancelWait() {
 	r := l.request(http.MethodDelete)
+	r.header.Set(headerCancelledWait, "true")
+	_, _ = l.sendRelease(r)
+}
+
+func (l *Lock) sendRelease(r *request) (wasOwner bool, err error) {
 	r.isUrgent = true
 	r.query.Set("owner", l.owner)
 
@@ -228,16 +259,20 @@ func (l *Lock) sendRelease() (wasOwner bool, err error) {
 	return err == nil && *body.Released, err
 }
 
-// request returns a request for the lock. The cluster stores a lock in the slot of the key "lock:NAME".
 func (l *Lock) request(method string) *request {
-	key := "lock:" + l.name
-	r := newRequest(classWrite, method, l.client.namespacePath("locks")+"/"+l.escapedName())
+	return l.client.lockRequest(classWrite, method, l.name)
+}
+
+// lockRequest returns a request for a lock. The cluster stores a lock in the slot of the key "lock:NAME".
+func (c *Client) lockRequest(class class, method, name string) *request {
+	key := "lock:" + name
+	r := newRequest(class, method, c.namespacePath("locks")+"/"+escapeLockName(name))
 	r.routingKey = &key
 	return r
 }
 
-// escapedName also escapes dots, so that the names "." and ".." do not look like steps of a path.
-func (l *Lock) escapedName() string { return strings.ReplaceAll(url.PathEscape(l.name), ".", "%2E") }
+// escapeLockName also escapes dots, so that the names "." and ".." do not look like steps of a path.
+func escapeLockName(name string) string { return strings.ReplaceAll(url.PathEscape(name), ".", "%2E") }
 
 func (l *Lock) markLost(reason error) {
 	l.mutex.Lock()
@@ -263,7 +298,10 @@ func (c *Client) doFenced(ctx context.Context, r *request, lock *Lock) (*respons
 		return nil, withOutcome(err, ErrNotApplied)
 	}
 
-	r.header.Set(headerFence, lock.escapedName()+"="+strconv.FormatUint(lock.fence, 10))
+	r.header.Set(headerFence, escapeLockName(lock.name)+"="+strconv.FormatUint(lock.fence, 10))
+	if namespace := lock.client.options.Namespace; namespace != c.options.Namespace {
+		r.header.Set(headerFenceNamespace, url.PathEscape(namespace))
+	}
 	response, err := c.do(ctx, r)
 
 	// The refusal is wrapped, so that the error also matches ErrStaleFence.

@@ -88,3 +88,24 @@ func TestFencedWriteWithoutATTLKeepsThatOfTheKey(t *testing.T) {
 	// The cluster refuses keep_ttl in a transaction.
 	equal(t, "Txn", keepsTTL(lock.Txn(background, Txn{Then: []Op{OpSet("k", 1)}})), false)
 }
+
+func TestFencedByIsRefusedWhereItWouldNotFence(t *testing.T) {
+	node := newNode(t, respond(200, `{"fence":1}`))
+	client := newClient(t, Options{}, node)
+	lock, err := client.Lock(background, "job", time.Hour, 0)
+	succeeds(t, err)
+
+	_, err = client.Set(background, "k", 1, FencedBy(nil))
+	failsWith(t, err, ErrInvalid, ErrNotApplied)
+	_, err = client.Batch(background, OpSet("k", 1, FencedBy(lock)))
+	failsWith(t, err, ErrInvalid, ErrNotApplied)
+	_, err = client.Txn(background, Txn{Then: []Op{OpDelete("k", FencedBy(lock))}})
+	failsWith(t, err, ErrInvalid, ErrNotApplied)
+	failsWith(t, client.SetMany(background, map[string]any{"k": 1}, FencedBy(lock)), ErrInvalid, ErrNotApplied)
+	equal(t, "the requests", len(node.received()), 1)
+}
+
+func TestLabelMustBeUTF8(t *testing.T) {
+	_, err := newClient(t, Options{}, newNode(t, staySilent)).Lock(background, "job", time.Hour, 0, Label("\xff"))
+	failsWith(t, err, ErrInvalid, ErrNotApplied)
+}

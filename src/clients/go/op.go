@@ -34,12 +34,19 @@ func IfAbsent() Option { return Option{"IfAbsent", "if_absent", true} }
 // IfPresent makes Set fail with ErrVersionMismatch if the key is missing. A batch or a transaction does not take it.
 func IfPresent() Option { return Option{"IfPresent", "if_present", true} }
 
+// FencedBy makes the write of one key fail with ErrLockLost if the lock was lost, atomically with the write. The lock
+// may come from a client of another namespace. Without the option TTL, Set then keeps the TTL of the key. A transaction
+// has the field Txn.FencedBy instead.
+func FencedBy(lock *Lock) Option { return Option{name: "FencedBy", value: lock} }
+
 // Op is one operation of a batch or a transaction.
 type Op struct {
 	// name is the operation's name in the HTTP API.
 	name   string
 	key    string
 	fields object
+	// lock fences the write, unless it is nil.
+	lock *Lock
 	// err is reported by the call that gets the operation.
 	err error
 }
@@ -55,6 +62,10 @@ func OpSet(key string, value any, options ...Option) Op {
 		op.err = err
 	}
 	converted.addTo(op.fields)
+
+	if op.lock != nil && op.fields["ttl_ms"] == nil {
+		op.fields["keep_ttl"] = true
+	}
 	return op
 }
 
@@ -78,6 +89,13 @@ func OpTouch(key string, ttl time.Duration, options ...Option) Op {
 func newWrite(name, key string, options []Option, accepted ...string) Op {
 	op := Op{name: name, key: key, fields: object{}}
 	for _, option := range options {
+		if lock, isFence := option.value.(*Lock); isFence {
+			if op.lock = lock; lock == nil {
+				op.err = invalidWrite("the lock of FencedBy is nil; pass the result of Client.Lock")
+			}
+			continue
+		}
+
 		isAccepted := false
 		for _, other := range accepted {
 			isAccepted = isAccepted || option.name == other
@@ -152,6 +170,8 @@ func (c *Client) encodeOps(ops []Op) ([]object, error) {
 			return nil, invalidWrite("operation %d is the zero Op; create it with a function such as OpGet", i)
 		case op.fields["if_present"] != nil:
 			return nil, invalidWrite("operation %d has IfPresent; use a transaction with the comparison Exists", i)
+		case op.lock != nil:
+			return nil, invalidWrite("operation %d has FencedBy; use a transaction with the field FencedBy", i)
 		}
 
 		encoded[i] = c.keyFields(op.key)

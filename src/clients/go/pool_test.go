@@ -106,7 +106,7 @@ func TestWaitsRenewalsReleasesAndWatchesDoNotQueue(t *testing.T) {
 	_, err := lock.acquire(background, time.Second, false)
 	succeeds(t, err)
 	succeeds(t, lock.renew(background))
-	_, err = lock.sendRelease()
+	_, err = lock.sendRelease(lock.request(http.MethodDelete))
 	succeeds(t, err)
 	_, err = s.Watch(background, "")
 	succeeds(t, err)

@@ -21,6 +21,10 @@ const (
 	headerStored      = "X-Quorate-Stored"
 	headerValidUntil  = "X-Quorate-Valid-Until-Ms"
 	headerIdempotency = "Idempotency-Key"
+
+	headerFenceNamespace = "X-Quorate-Fence-Namespace"
+	// headerCancelledWait lacks the usual prefix, because an older node refuses unknown headers that have it.
+	headerCancelledWait = "Quorate-Cancelled-Wait"
 )
 
 // class determines how a request may be repeated. A hedged request is sent again, preferably to another node, while its

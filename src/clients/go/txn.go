@@ -28,6 +28,9 @@ type Txn struct {
 	If   []Comparison
 	Then []Op
 	Else []Op
+	// FencedBy makes the transaction fail with ErrLockLost if this lock was lost. The lock may come from a client of
+	// another namespace.
+	FencedBy *Lock
 }
 
 // TxnResult is the result of a transaction.
@@ -40,9 +43,7 @@ type TxnResult struct {
 
 // Txn executes a transaction atomically, even if its keys are in different groups. If an operation of a
 // branch with several writes fails, none is applied, and Txn returns that operation's error.
-func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return c.txn(ctx, txn, nil) }
-
-func (c *Client) txn(ctx context.Context, txn Txn, lock *Lock) (TxnResult, error) {
+func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
 	comparisons := make([]object, len(txn.If))
 	for i, comparison := range txn.If {
 		if comparison.field == "" {
@@ -66,7 +67,7 @@ func (c *Client) txn(ctx context.Context, txn Txn, lock *Lock) (TxnResult, error
 		return TxnResult{}, err
 	}
 
-	response, err := c.doFenced(ctx, r, lock)
+	response, err := c.doFenced(ctx, r, txn.FencedBy)
 	if err != nil {
 		return TxnResult{}, err
 	}
