@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 import { Cache, CacheUnavailable, Client, LockLost, LockTimeout, WaitTimeout } from "quorate";
-import { ConnectionError, ProblemError, TimeoutError } from "quorate";
+import { AbortError, ConnectionError, ProblemError, TimeoutError } from "quorate";
 
 // A JSON value travels as text, so the driver needs the package's parser, which keeps all digits and is not exported.
 const require = createRequire(import.meta.url);
@@ -58,11 +58,11 @@ const commonOptions = {
   timeoutMs: config.timeout_ms ?? undefined,
 };
 
-function createHttpClient() {
+function createHttpClient(namespace = config.namespace) {
   return new Client({
     ...commonOptions,
     endpoints: config.endpoints,
-    namespace: config.namespace ?? undefined,
+    namespace: namespace ?? undefined,
     token: config.token ?? undefined,
     ca: config.ca_file ? readFileSync(config.ca_file) : undefined,
     cert: config.cert_file ? readFileSync(config.cert_file) : undefined,
@@ -80,6 +80,7 @@ const serializer = config.serializer === "reversed" ? reversed : undefined;
 const cache = isHttp ? client : new Cache(client, { ...commonOptions, serializer });
 const watches = new Map();
 const locks = new Map();
+const lockWaits = new Map();
 
 async function load(id, keys) {
   const response = await fetch(`${config.origin}/load`, { method: "POST", body: JSON.stringify({ id, keys }) });
@@ -146,14 +147,23 @@ const operations = {
     return value;
   },
 
-  lock({ id, name, ttl_ms, wait_ms }) {
+  lock({ id, name, ttl_ms, wait_ms, label, namespace, cancellable }) {
+    if (cancellable) lockWaits.set(id, new AbortController());
+    const options = { ttlMs: ttl_ms, waitMs: wait_ms, label, signal: lockWaits.get(id)?.signal };
+
     return new Promise((resolve, reject) => {
-      const scope = cache.withLock(name, { ttlMs: ttl_ms, waitMs: wait_ms }, (lock) => {
+      const scope = (namespace ? createHttpClient(namespace) : cache).withLock(name, options, (lock) => {
         resolve(Number(lock.fence));
         return new Promise((leave) => locks.set(id, { lock, leave, scope }));
       });
       scope.catch(reject);
     });
+  },
+
+  async lock_holder({ name }) {
+    const holder = await cache.lockHolder(name);
+    if (holder === null) return null;
+    return { label: holder.label, owner: holder.owner, fence: Number(holder.fence), expires_in_ms: holder.expiresInMs };
   },
 
   async unlock({ handle }) {
@@ -231,6 +241,7 @@ function writeOptions(request) {
     ifAbsent: request.if_absent,
     ifPresent: request.if_present,
     by: decodeInteger(request.by),
+    lock: locks.get(request.lock)?.lock,
   };
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined && value !== null));
 }
@@ -282,7 +293,7 @@ const httpOperations = {
       then: request.then?.map(decodeOperation),
       else: request.else?.map(decodeOperation),
     };
-    const { succeeded, results } = await client.transaction(transaction, callOptions(request));
+    const { succeeded, results } = await client.transaction(transaction, writeOptions(request));
     return { succeeded, results: encodeResults(results) };
   },
 
@@ -315,6 +326,13 @@ const httpOperations = {
     return watches.delete(handle);
   },
 
+  cancel_lock({ handle }) {
+    lockWaits.get(handle).abort();
+    return true;
+  },
+
+  close: () => client.close().then(() => true),
+
   invalidate_prefix: (request) =>
     client.invalidatePrefix(decodeKey(request.prefix), callOptions(request)).then(() => true),
 
@@ -336,6 +354,7 @@ function encodeHttpError(error) {
   if (error instanceof ProblemError) kind = error.type ?? `http-${error.status}`;
   if (error instanceof ConnectionError) kind = "unreachable";
   if (error instanceof TimeoutError) kind = "timeout";
+  if (error instanceof LockLost) kind = "lock-lost";
   if (error instanceof TypeError) kind = "invalid";
   return { error: kind, message: inspect(error), outcome: error.outcome };
 }
@@ -346,6 +365,7 @@ const errorKinds = [
   [CacheUnavailable, "unavailable"],
   [LockTimeout, "lock-timeout"],
   [LockLost, "lock-lost"],
+  [AbortError, "cancelled"],
 ];
 
 /** The requests that the Redis drivers also have report every transient failure as `unavailable`. */

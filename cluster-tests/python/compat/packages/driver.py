@@ -8,6 +8,7 @@ import asyncio
 import json
 import os
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from python_driver import over_http
@@ -22,6 +23,8 @@ ERRORS = {
     quorate.CacheUnavailable: "unavailable",
     quorate.LockTimeout: "lock-timeout",
     quorate.LockLost: "lock-lost",
+    quorate.Closed: "cancelled",
+    over_http.Cancelled: "cancelled",
 }
 
 
@@ -63,9 +66,8 @@ async def respond(driver, request):
     print(json.dumps({"id": request["id"], **reply}), flush=True)
 
 
-async def main():
+async def serve(driver):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CONCURRENCY_MAX))
-    driver = create_driver()
     print(json.dumps({"ready": True}), flush=True)
     tasks = set()
     while line := await asyncio.to_thread(sys.stdin.readline):
@@ -76,4 +78,13 @@ async def main():
     os._exit(0)
 
 
-asyncio.run(main())
+def main():
+    driver = create_driver()
+    if isinstance(driver, over_http.SyncHttpDriver):
+        threading.Thread(target=asyncio.run, args=[serve(driver)]).start()
+        driver.serve_cancellable_locks()
+    else:
+        asyncio.run(serve(driver))
+
+
+main()

@@ -313,8 +313,8 @@ class Driver:
     def incr(self, key, by=1, **options):
         return self.send("kv_incr", key=key, by=str(by), **options)
 
-    def lock(self, name, ttl_ms=LONG_MS, wait_ms=10_000):
-        return self.send("lock", name=name, ttl_ms=ttl_ms, wait_ms=wait_ms)
+    def lock(self, name, ttl_ms=LONG_MS, wait_ms=10_000, **options):
+        return self.send("lock", name=name, ttl_ms=ttl_ms, wait_ms=wait_ms, **options)
 
     async def start_waiters(self, key, count, **options):
         """Starts reads of a key whose lease is taken, and returns them when all have missed and are waiting."""

@@ -16,6 +16,7 @@ With `refresh_ms`, a hit whose remaining TTL is shorter than that is loaded agai
 token, and a fenced write succeeds only while its caller owns the lock.
 """
 
+import json
 import time
 
 from compat.packages.harness import LONG_MS, SHORT_MS, equal, path_of, step, until
@@ -724,6 +725,56 @@ async def lock_waits_for_its_owner_and_has_a_higher_fence(s):
     assert await second > fence, "the fencing token did not increase"
     await b.send("unlock", handle=second.id)
     equal(await s.command("EXISTS", f"lock:{name}"), 0, "the lock's key after the release")
+
+
+LABELS = [
+    *["web-1", "10.0.0.1:8080", ":", "a:", " a&owner=b+c%20d%#? ", "Zoë 😀", '"fence":7', '\\","fence":7}', "a\r\n\0b"],
+    *["x" * 200, "é" * 100, "\x01" * 200],
+]
+
+
+@in_all_modes
+async def lock_holder_shows_the_label(s):
+    a, b = await s.driver(), await s.driver()
+    name, key = lock_and_key(s)
+    for label in [None, *LABELS]:
+        lock = a.lock(name, **({} if label is None else {"label": label}))
+        fence = await lock
+
+        holder = await b.send("lock_holder", name=name)
+        equal((holder["label"], holder["fence"]), (label, fence), "the holder's label and fence")
+        equal(holder["owner"], json.loads(await s.command("GET", f"lock:{name}"))["owner"], "the owner")
+        assert 0 < holder["expires_in_ms"] <= LONG_MS, holder
+
+        await write(s, a, lock, key, "fenced")
+        await a.send("unlock", handle=lock.id)
+        equal(await b.send("lock_holder", name=name), None, f"the holder after the release of {label!r}")
+
+
+@scenario
+async def locks_with_one_label_have_different_owners(s):
+    a = await s.driver()
+    name, key = lock_and_key(s)
+    former = a.lock(name, label="web-1")
+    fence = await former
+    await a.lock(name, wait_ms=0, label="web-1").raises("lock-timeout")
+
+    # The next owner's label looks like the field in which a script finds the fencing token.
+    await s.command("DEL", f"lock:{name}")
+    current = a.lock(name, label=f'"fence":{fence}')
+    await current
+    await a.send("lock_set", handle=former.id, key=key, value="late").raises("lock-lost")
+    await a.send("unlock", handle=former.id).raises("lock-lost")
+    await a.send("unlock", handle=current.id)
+
+
+@scenario
+async def label_of_an_invalid_length_is_refused(s):
+    a = await s.driver()
+    for label in ["", "x" * 201, "é" * 101]:
+        reply = await a.lock(s.name("job"), label=label).raises("other", "invalid")
+        assert "label" in reply["message"] and "200" in reply["message"], reply
+    equal(await a.send("lock_holder", name=s.name("job")), None, "the holder")
 
 
 @scenario

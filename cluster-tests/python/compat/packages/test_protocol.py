@@ -546,6 +546,7 @@ async def test_wait_for_a_lock_that_fails_gives_up_its_place(s):
     await until(lambda: len(endpoint.attempts) == 3, "the release")
     first, _, release = endpoint.attempts
     equal((release.method, release.query["owner"]), ("DELETE", json.loads(first.body)["owner"]))
+    equal(release.headers.get("quorate-cancelled-wait"), "true", "the header of the release")
 
 
 @for_each_http_client

@@ -39,7 +39,8 @@ type driver struct {
 	config  config
 	options quorate.Options
 	client  *quorate.Client
-	// handles has the locks and the watches, by the id of the request that has created them.
+	// handles has the locks, the watches and the functions that cancel a wait, by the id of the request that has
+	// created them.
 	handles sync.Map
 }
 

@@ -40,8 +40,22 @@ func (d *driver) execute(r request) (any, error) {
 		return d.scan(ctx, r)
 	case "watch", "watch_next", "watch_close":
 		return d.executeOnWatch(ctx, r)
-	case "lock", "unlock", "lock_set", "await_lost":
+	case "lock":
+		return d.lock(ctx, r)
+	case "unlock", "lock_set", "await_lost":
 		return d.executeOnLock(ctx, r)
+	case "lock_holder":
+		holder, err := d.client.LockHolder(ctx, r.Name)
+		return holderReply(holder), err
+	case "cancel_lock":
+		cancel, err := handleOf[context.CancelFunc](d, r)
+		if err == nil {
+			cancel()
+		}
+		return true, err
+	case "close":
+		d.client.Close()
+		return true, nil
 	case "get":
 		return d.getOrLoad(ctx, r)
 	case "get_many":
@@ -83,7 +97,11 @@ func (d *driver) execute(r request) (any, error) {
 }
 
 func (d *driver) executeOnKey(ctx context.Context, r request) (any, error) {
-	key := string(r.Key)
+	key, options := string(r.Key), r.options()
+	if lock := d.fenceOf(r); lock != nil {
+		options = append(options, quorate.FencedBy(lock))
+	}
+
 	switch r.Op {
 	case "kv_get":
 		entry, err := d.client.Get(ctx, key)
@@ -92,15 +110,15 @@ func (d *driver) executeOnKey(ctx context.Context, r request) (any, error) {
 		}
 		return entryReply(entry), err
 	case "kv_delete":
-		return d.client.Delete(ctx, key, r.options()...)
+		return d.client.Delete(ctx, key, options...)
 	case "kv_touch":
-		return d.client.Touch(ctx, key, duration(orElse(r.TTLMs, 0)), r.options()...)
+		return d.client.Touch(ctx, key, duration(orElse(r.TTLMs, 0)), options...)
 	case "kv_incr":
 		by, err := r.By.Int64()
 		if err != nil {
 			return nil, err
 		}
-		counter, err := d.client.Increment(ctx, key, by, r.options()...)
+		counter, err := d.client.Increment(ctx, key, by, options...)
 		return strconv.FormatInt(counter, 10), err
 	}
 
@@ -109,11 +127,11 @@ func (d *driver) executeOnKey(ctx context.Context, r request) (any, error) {
 		return nil, err
 	}
 	if r.Op == "kv_set" {
-		written, err := d.client.Set(ctx, key, value, r.options()...)
+		written, err := d.client.Set(ctx, key, value, options...)
 		return writtenReply(written), err
 	}
 
-	written, swapped, err := d.client.CompareAndSwap(ctx, key, *r.Version, value, r.options()...)
+	written, swapped, err := d.client.CompareAndSwap(ctx, key, *r.Version, value, options...)
 	if !swapped {
 		return nil, err
 	}
@@ -131,7 +149,7 @@ func (d *driver) batch(ctx context.Context, r request) (any, error) {
 }
 
 func (d *driver) txn(ctx context.Context, r request) (any, error) {
-	var txn quorate.Txn
+	txn := quorate.Txn{FencedBy: d.fenceOf(r)}
 	for _, comparison := range r.Compare {
 		switch key := string(comparison.Key); {
 		case comparison.Version != nil:
@@ -257,16 +275,51 @@ func (d *driver) executeOnWatch(ctx context.Context, r request) (any, error) {
 	return events, watcher.Err()
 }
 
-func (d *driver) executeOnLock(ctx context.Context, r request) (any, error) {
-	if r.Op == "lock" {
-		lock, err := d.client.Lock(ctx, r.Name, duration(orElse(r.TTLMs, 30_000)), duration(orElse(r.WaitMs, 10_000)))
-		if err != nil {
-			return nil, err
-		}
-		d.handles.Store(r.ID, lock)
-		return lock.Fence(), nil
+// fenceOf returns the lock that fences a write, or nil.
+func (d *driver) fenceOf(r request) *quorate.Lock {
+	stored, _ := d.handles.Load(r.Lock)
+	lock, _ := stored.(*quorate.Lock)
+	return lock
+}
+
+// clientForLock returns a new client if the request names a namespace.
+func (d *driver) clientForLock(r request) (*quorate.Client, error) {
+	if r.Namespace == "" {
+		return d.client, nil
 	}
 
+	options := d.options
+	options.Namespace = r.Namespace
+	return quorate.New(options)
+}
+
+func (d *driver) lock(ctx context.Context, r request) (any, error) {
+	client, err := d.clientForLock(r)
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if r.Cancellable {
+		d.handles.Store(r.ID, cancel)
+	}
+
+	var options []quorate.LockOption
+	if r.Label != nil {
+		options = append(options, quorate.Label(*r.Label))
+	}
+	ttl, wait := duration(orElse(r.TTLMs, 30_000)), duration(orElse(r.WaitMs, 10_000))
+	lock, err := client.Lock(ctx, r.Name, ttl, wait, options...)
+	if err != nil {
+		return nil, err
+	}
+
+	d.handles.Store(r.ID, lock)
+	return lock.Fence(), nil
+}
+
+func (d *driver) executeOnLock(ctx context.Context, r request) (any, error) {
 	lock, err := handleOf[*quorate.Lock](d, r)
 	if err != nil {
 		return nil, err

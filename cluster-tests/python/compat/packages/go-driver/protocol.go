@@ -47,6 +47,12 @@ type request struct {
 	FailOpen    bool   `json:"fail_open"`
 	Lossy       bool   `json:"lossy"`
 
+	Label       *string `json:"label"`
+	Namespace   string  `json:"namespace"`
+	Cancellable bool    `json:"cancellable"`
+	// Lock is the handle of the lock that fences a write.
+	Lock int64 `json:"lock"`
+
 	Operations []request `json:"operations"`
 	Compare    []request `json:"compare"`
 	Then       []request `json:"then"`
@@ -162,6 +168,18 @@ func writtenReply(written quorate.Written) object {
 	return object{"version": decimal(written.Version), "created": written.Created}
 }
 
+func holderReply(holder *quorate.LockHolder) any {
+	if holder == nil {
+		return nil
+	}
+
+	reply := object{"label": nil, "owner": holder.Owner, "fence": holder.Fence, "expires_in_ms": holder.TTL.Milliseconds()}
+	if holder.Label != "" {
+		reply["label"] = holder.Label
+	}
+	return reply
+}
+
 func eventReply(event quorate.Event) object {
 	reply := object{"type": event.Type}
 	if event.Type != quorate.EventReset {
@@ -203,7 +221,7 @@ func errorName(op string, err error) string {
 	}
 
 	switch op {
-	case "get", "get_many", "invalidate", "delete", "lock", "unlock", "lock_set":
+	case "get", "get_many", "invalidate", "delete", "lock", "unlock", "lock_set", "lock_holder":
 	default:
 		return string(failure.Kind)
 	}
@@ -213,6 +231,8 @@ func errorName(op string, err error) string {
 		return string(failure.Kind)
 	case failure.Kind == quorate.ErrLocked:
 		return "lock-timeout"
+	case failure.Kind == quorate.ErrCanceled:
+		return "cancelled"
 	case errors.Is(err, quorate.ErrUnavailable):
 		return "unavailable"
 	}

@@ -6,6 +6,7 @@ extend the two classes here for each client.
 
 import asyncio
 import contextlib
+import dataclasses
 import http.client
 import json
 import statistics
@@ -33,6 +34,14 @@ def seconds(message, *names):
 def read_options(request):
     options = seconds(request, "ttl", "refresh", "absent_ttl", "wait", "timeout")
     return options | {name: request[name] for name in ("tags", "fail_open") if request.get(name) is not None}
+
+
+def lock_options(request):
+    return {"label": request.get("label"), **seconds(request, "ttl", "wait", "timeout")}
+
+
+def write_holder(holder):
+    return holder and dataclasses.asdict(holder)
 
 
 def load_many(request, keys):
@@ -82,10 +91,16 @@ class SyncDriver:
         return True
 
     def lock(self, request):
+        return self.lock_with(self.cache, request)
+
+    def lock_with(self, cache, request):
         scope = contextlib.ExitStack()
-        lock = scope.enter_context(self.cache.lock(request["name"], **seconds(request, "ttl", "wait", "timeout")))
+        lock = scope.enter_context(cache.lock(request["name"], **lock_options(request)))
         self.locks[request["id"]] = (lock, scope)
         return lock.fence
+
+    def lock_holder(self, request):
+        return write_holder(self.cache.lock_holder(request["name"]))
 
     def unlock(self, request):
         self.locks[request["handle"]][1].close()
@@ -133,12 +148,16 @@ class AsyncDriver:
         return True
 
     async def lock(self, request):
+        return await self.lock_with(self.cache, request)
+
+    async def lock_with(self, cache, request):
         scope = contextlib.AsyncExitStack()
-        lock = await scope.enter_async_context(
-            self.cache.lock(request["name"], **seconds(request, "ttl", "wait", "timeout"))
-        )
+        lock = await scope.enter_async_context(cache.lock(request["name"], **lock_options(request)))
         self.locks[request["id"]] = (lock, scope)
         return lock.fence
+
+    async def lock_holder(self, request):
+        return write_holder(await self.cache.lock_holder(request["name"]))
 
     async def unlock(self, request):
         await self.locks[request["handle"]][1].aclose()

@@ -8,12 +8,19 @@ import asyncio
 import contextlib
 import itertools
 import json
+import queue
+import signal
 import threading
 from base64 import b64decode, b64encode
+from concurrent.futures import Future
 
 import quorate
 import quorate.asyncio
 from python_driver.cache import CONFIG, AsyncDriver, SyncDriver, load, seconds
+
+
+class Cancelled(Exception):
+    """`cancel_lock` has ended the wait of a lock request."""
 
 
 def client_options():
@@ -22,6 +29,18 @@ def client_options():
     if CONFIG.get("max_connections") is not None:
         options["max_connections"] = CONFIG["max_connections"]
     return options | seconds(CONFIG, "timeout", "hedge_delay", "lease", "load_max")
+
+
+def client_for_lock(client, request):
+    """Returns a new client of the same class if the request names a namespace."""
+    if "namespace" not in request:
+        return client
+    return type(client)(CONFIG["endpoints"], **client_options() | {"namespace": request["namespace"]})
+
+
+def with_lock(request, locks):
+    """Replaces the handle in the field `lock` of a fenced write with its lock."""
+    return request | {"lock": locks[request["lock"]][0]} if "lock" in request else request
 
 
 def describe_error(error):
@@ -63,7 +82,8 @@ def write_value(value):
 def read_arguments(request):
     """Returns the arguments of a method for one key, or of the corresponding operation."""
     arguments = {"key": read_key(request["key"]), **seconds(request, "ttl", "timeout")}
-    arguments |= {name: request[name] for name in ("keep_ttl", "tags", "if_absent", "if_present") if request.get(name)}
+    unconverted = ("keep_ttl", "tags", "if_absent", "if_present", "lock")
+    arguments |= {name: request[name] for name in unconverted if request.get(name)}
     arguments |= {name: int(request[name]) for name in ("by", "version", "if_version") if request.get(name) is not None}
     if "value" in request:
         arguments["value"] = read_value(request["value"])
@@ -89,6 +109,7 @@ def read_transaction(request):
         "compare": compare,
         "then": read_operations(request.get("then", [])),
         "otherwise": read_operations(request.get("else", [])),
+        "lock": request.get("lock"),
         **seconds(request, "timeout"),
     }
 
@@ -164,10 +185,38 @@ class SyncHttpDriver(SyncDriver):
     def __init__(self):
         self.client = quorate.Client(CONFIG["endpoints"], **client_options())
         self.watches = {}
+        self.cancellable_locks = queue.SimpleQueue()
         super().__init__(self.client)
 
     def call(self, request):
-        return write_result(CALLS[request["op"]](self.client, request))
+        return write_result(CALLS[request["op"]](self.client, with_lock(request, self.locks)))
+
+    def lock(self, request):
+        if not request.get("cancellable"):
+            return self.lock_with(client_for_lock(self.client, request), request)
+
+        self.cancellable_locks.put((request, fence := Future()))
+        return fence.result()
+
+    def serve_cancellable_locks(self):
+        """Executes these requests one by one in the main thread, which alone can get a KeyboardInterrupt."""
+        signal.signal(signal.SIGUSR1, signal.default_int_handler)
+        while True:
+            request, fence = self.cancellable_locks.get()
+            try:
+                fence.set_result(self.lock_with(client_for_lock(self.client, request), request))
+            except KeyboardInterrupt:
+                fence.set_exception(Cancelled())
+            except Exception as error:
+                fence.set_exception(error)
+
+    def cancel_lock(self, request):
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        return True
+
+    def close(self, request):
+        self.client.close()
+        return True
 
     def read(self, key):
         return self.client.get(key).value
@@ -225,10 +274,25 @@ class AsyncHttpDriver(AsyncDriver):
     def __init__(self):
         self.client = quorate.asyncio.Client(CONFIG["endpoints"], **client_options())
         self.watches = {}
+        self.lock_tasks = {}
         super().__init__(self.client)
 
     async def call(self, request):
-        return write_result(await CALLS[request["op"]](self.client, request))
+        return write_result(await CALLS[request["op"]](self.client, with_lock(request, self.locks)))
+
+    async def lock(self, request):
+        self.lock_tasks[request["id"]] = asyncio.current_task()
+        try:
+            return await self.lock_with(client_for_lock(self.client, request), request)
+        except asyncio.CancelledError:
+            raise Cancelled from None
+
+    async def cancel_lock(self, request):
+        return self.lock_tasks[request["handle"]].cancel()
+
+    async def close(self, request):
+        await self.client.aclose()
+        return True
 
     async def read(self, key):
         return (await self.client.get(key)).value
