@@ -106,7 +106,7 @@ impl LockQueues {
     }
 
     /// Ends an owner's place, and refuses its attempts for a while. The release that follows can otherwise
-    /// overtake an attempt, which would then acquire the lock for nobody.
+    /// overtake an attempt, which would then acquire the lock for a client that has left.
     pub fn cancel(&self, key: &Key, owner: &str) {
         let mut table = self.table.lock();
         let mut cancellations = self.cancellations.lock();
