@@ -43,6 +43,8 @@ pub fn scaled(timeout: Duration, heartbeat: Duration) -> Duration {
 /// How long two nodes keep sending a status message in every heartbeat interval (the full rate) after one
 /// of them has last needed that.
 pub const MONITORED_FOR: Duration = Duration::from_secs(3);
+/// How long a node keeps sending statuses to a peer at the quick rate after that was last requested.
+pub const QUICK_RATE_KEPT: Duration = Duration::from_secs(5);
 /// A link whose round trip exceeds this many ms is slow: routes and leaderships avoid it if they can, and
 /// `quorate doctor` reports it. The limit leaves a margin for jitter above the supported 200 ms.
 pub const ROUND_TRIP_SLOW_MS: u32 = 300;

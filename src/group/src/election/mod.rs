@@ -1,8 +1,9 @@
 //! Fast failover: elects a new leader as soon as a majority of voters sees that the leader is down, without
 //! waiting for openraft's lease and election timeout.
 //!
-//! When the failure detector reports the leader's node as down (connections are refused, or it missed
-//! several heartbeats), a voter polls the other voters: do they see the same, and would they vote for it?
+//! When the leader's node appears to be down (connections are refused, it missed several heartbeats, or its
+//! quick statuses have lapsed), a voter polls the other voters: do they see the same, and would they vote
+//! for it?
 //! With a majority it campaigns at once. As with pre-vote, one broken link does not depose a leader, and no
 //! term is wasted.
 //!
@@ -160,7 +161,9 @@ impl Election {
     /// only small messages. Such a leader seems alive although it can commit nothing. It is replaced only
     /// if another voter has better links, because elections would not help if all links were narrow.
     fn is_gone(&self, node: NodeId) -> bool {
-        if self.transport.health(node).as_ref().is_some_and(Health::is_gone) {
+        if self.transport.health(node).as_ref().is_some_and(Health::is_gone)
+            || self.transport.has_lapsed(node)
+        {
             return true;
         }
 

@@ -23,9 +23,11 @@ use super::incompatibility::IncompatiblePeers;
 use super::liveness::EventLoop;
 use super::moves::KnownMoves;
 use super::network_backend::Net;
-use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, QUICK_ROUND_TRIP_MS, Tuning};
 use super::quarantine::Quarantine;
+use super::quick_rate::QuickRate;
 use super::renewal::Renewals;
+use super::routes::Route;
 use super::stats::Counters;
 use super::status::StatusExchange;
 use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
@@ -44,6 +46,7 @@ pub(super) struct TransportContext {
     pub(super) event_loop: EventLoop,
     pub(super) absences: Absences,
     pub(super) status: StatusExchange,
+    pub(super) quick_rate: QuickRate,
     /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
     pub(super) incompatible_peers: IncompatiblePeers,
@@ -76,6 +79,7 @@ impl TransportContext {
             event_loop: EventLoop::default(),
             absences: Absences::default(),
             status: StatusExchange::new(node, random::bits64(), heartbeat),
+            quick_rate: QuickRate::default(),
             quarantine: Quarantine::default(),
             incompatible_peers: IncompatiblePeers::default(),
             oldest_version: AtomicU16::new(ClusterVersion::PREVIOUS.0),
@@ -95,6 +99,12 @@ impl TransportContext {
     pub(super) fn round_trip(&self, peer: NodeId) -> Duration {
         let measured_ms = self.status.routes().link(peer).round_trip_ms;
         Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+    }
+
+    /// Returns whether the direct link to a peer is in use, and fast enough for the quick rate.
+    pub(super) fn is_near(&self, peer: NodeId) -> bool {
+        let link = self.status.routes().link(peer);
+        link.route == Route::Direct && link.direct_ms.is_some_and(|ms| ms < QUICK_ROUND_TRIP_MS)
     }
 
     /// Returns the timeout of one attempt to connect to a peer. It grows with the round trip. With a fixed

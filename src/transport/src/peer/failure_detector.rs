@@ -20,6 +20,7 @@ use super::absence::AbsentPeers;
 use super::context::{LastContact, TransportContext};
 use super::echo::Traffic;
 use super::failure_detector_state::{Health, PeerState};
+use super::lapse::LapseDetector;
 use super::liveness::is_recent;
 use super::options::{SLOW_STATUS_HEARTBEATS, SUSPECT_HEARTBEATS};
 use super::shared_state::TransportShared;
@@ -43,6 +44,11 @@ pub(super) struct FailureDetector {
     alive: AtomicBool,
     health: Mutex<Health>,
     pub(super) traffic: Traffic,
+    lapse: Mutex<LapseDetector>,
+    /// Whether anything was received in the current tick of `lapse`.
+    has_data_in_tick: AtomicBool,
+    /// When this node last requested to send its own statuses at the quick rate.
+    pub(super) quick_rate_requested: LastContact,
 }
 
 /// What decides whether an interval without data from the peer's event loop counts as a miss.
@@ -69,6 +75,9 @@ impl FailureDetector {
             alive: AtomicBool::new(false),
             health,
             traffic: Traffic::default(),
+            lapse: Mutex::default(),
+            has_data_in_tick: AtomicBool::new(false),
+            quick_rate_requested: LastContact::default(),
         }
     }
 
@@ -84,6 +93,7 @@ impl FailureDetector {
     pub(super) fn record_contact(&self, context: &TransportContext) {
         self.last_contact.record(context);
         self.fresh.store(true, Ordering::Release);
+        self.has_data_in_tick.store(true, Ordering::Release);
         if !self.alive.load(Ordering::Acquire) {
             self.change(context, Health::record_contact);
         }
@@ -104,6 +114,32 @@ impl FailureDetector {
             self.last_stall.record(context);
             self.health.lock().record_stall();
         }
+    }
+
+    /// Records a status, periodic or extra, that has crossed the direct link. `is_quick` says whether its
+    /// sender promises the quick rate.
+    pub(super) fn record_direct_status(&self, context: &TransportContext, is_quick: bool) {
+        let mut lapse = self.lapse.lock();
+        if is_quick && lapse.next_tick().is_none() {
+            context.quick_rate.detector.notify_one();
+        }
+        lapse.record_status(is_quick, context.heartbeat, Instant::now());
+    }
+
+    /// Ends a tick of the lapse detector, if one is due. Returns when the next one is.
+    pub(super) fn quick_tick(&self, context: &TransportContext) -> Option<Instant> {
+        let mut lapse = self.lapse.lock();
+        let now = Instant::now();
+        if lapse.next_tick()? <= now
+            && lapse.tick(self.has_data_in_tick.swap(false, Ordering::AcqRel), context.heartbeat, now)
+        {
+            context.health_changed();
+        }
+        lapse.next_tick()
+    }
+
+    pub(super) fn has_lapsed(&self) -> bool {
+        self.lapse.lock().has_lapsed() && !self.has_data_in_tick.load(Ordering::Acquire)
     }
 
     /// Returns whether statuses without a stall still arrive, at the slow rate at least.

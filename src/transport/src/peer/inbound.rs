@@ -429,7 +429,15 @@ impl InboundConnection {
         let cluster = *self.cluster.lock();
         same_cluster(context.cluster(), cluster)?;
         let status = context.status.receive(self.node, self.lane, true, body)?;
-        if let Some(detector) = self.shared.peers.detector(self.node) {
+        let detector = self.shared.peers.detector(self.node);
+        if let Some(detector) = detector.as_ref().filter(|_| self.lane == Lane::Liveness) {
+            detector.record_direct_status(context, status.schedule.is_quick && context.is_near(self.node));
+        }
+        if status.schedule.is_extra {
+            return Ok(());
+        }
+
+        if let Some(detector) = detector {
             detector.record_status(context, status.flags.is_stalled, status.excused);
             detector.traffic.record_status(context, status.flags.arrived, status.flags.is_stalled);
         } else if self.lane == Lane::Liveness && context.is_same_cluster(cluster) {

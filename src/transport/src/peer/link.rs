@@ -159,6 +159,14 @@ impl Link {
         }
     }
 
+    /// Like [`Self::send_status`], but does not replace a status that waits, which may be a periodic one.
+    pub(super) fn offer_status(&self, status: PeerFrame) {
+        let mut state = self.state.lock();
+        if state.phase == LinkPhase::Connected && !state.queue.has_status() {
+            state.queue.set_status(status, &self.wake);
+        }
+    }
+
     /// Closes the open connection, if there is one, and connects again.
     pub(super) fn redial(&self) {
         self.state.lock().must_redial = true;

@@ -41,6 +41,7 @@ mod frame;
 mod handshake;
 mod inbound;
 mod incompatibility;
+mod lapse;
 mod link;
 mod liveness;
 #[cfg(feature = "simulation")]
@@ -52,6 +53,7 @@ mod options;
 mod peers;
 mod pending_calls;
 mod quarantine;
+mod quick_rate;
 #[cfg(test)]
 mod recording;
 mod relay;
@@ -310,7 +312,12 @@ impl Transport {
         self.accept();
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
         let statuses = liveness::send_statuses(shared.clone(), Handle::current().metrics());
-        shared.context.spawn_for(Lane::Liveness, shared.context.task_monitor.essential("liveness", statuses));
+        let monitor = &shared.context.task_monitor;
+        shared.context.spawn_for(Lane::Liveness, monitor.essential("liveness", statuses));
+        let extra_statuses = quick_rate::send_extra_statuses(shared.clone());
+        shared.context.spawn_for(Lane::Liveness, monitor.essential("extra statuses", extra_statuses));
+        let lapses = quick_rate::detect_lapses(shared.clone());
+        shared.context.spawn_for(Lane::Liveness, monitor.essential("lapses", lapses));
     }
 
     /// Returns whether [`Self::serve`] has been called. Until then, this node can call its peers, but they
@@ -551,8 +558,9 @@ impl Transport {
         self.shared.peers.health()
     }
 
-    /// Returns a receiver that changes whenever the state of a peer changes, or [`Self::reaches`] becomes
-    /// false. It also changes periodically while [`Self::has_only_a_narrow_link_to`] is true of any peer.
+    /// Returns a receiver that changes whenever the state of a peer changes, a [lapse](Self::has_lapsed)
+    /// begins, or [`Self::reaches`] becomes false. It also changes periodically while
+    /// [`Self::has_only_a_narrow_link_to`] is true of any peer.
     pub fn watch_health(&self) -> watch::Receiver<u64> {
         self.shared.context.watch_health()
     }

@@ -46,6 +46,17 @@ pub(super) const ABSENCE_HEARTBEATS: u32 = DOWN_HEARTBEATS - 2;
 pub(super) fn stall_threshold(heartbeat: Duration) -> Duration {
     heartbeat * 3 / 2
 }
+/// Returns the time between two statuses at the quick rate. It is never shorter than by default, because a
+/// busy machine delays a thread by tens of milliseconds.
+pub(super) fn quick_interval(heartbeat: Duration) -> Duration {
+    scaled(Duration::from_millis(25), heartbeat)
+}
+/// The quick intervals of silence, after a status was due, that are a lapse.
+pub(super) const LAPSE_TICKS: u32 = 4;
+/// The quick rate is used only on a direct link whose round trip is below this many ms.
+pub(super) const QUICK_ROUND_TRIP_MS: u32 = 10;
+/// How long after a false alarm the silences of that peer are no lapses.
+pub(super) const FALSE_ALARM_REMEMBERED: Duration = Duration::from_secs(60);
 /// The pause before the second attempt to connect. It doubles up to [`BACKOFF_MAX`]. Failed accepts use it
 /// too.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);

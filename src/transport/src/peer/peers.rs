@@ -12,17 +12,20 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use quorate_primitives::NodeId;
+use tokio::time::Instant;
 
-use super::context::TransportContext;
+use super::context::{LastContact, TransportContext};
 use super::dial::FirstHop;
 use super::failure_detector::FailureDetector;
 use super::failure_detector_state::Health;
 use super::frame::PeerFrame;
 use super::link::{Link, Source};
+use super::options::{LAPSE_TICKS, quick_interval};
 use super::routes::Route;
 use super::stats::PeerStats;
 use super::status::StatusFlags;
 use super::{CallError, Lane, burst};
+use crate::limits::QUICK_RATE_KEPT;
 
 #[derive(Debug)]
 struct Peer {
@@ -31,6 +34,8 @@ struct Peer {
     control: Arc<Link>,
     bulk: Arc<Link>,
     liveness: Arc<Link>,
+    /// When a status last promised this peer the quick rate.
+    quick_rate_promised: LastContact,
 }
 
 impl Peer {
@@ -50,6 +55,7 @@ impl Peer {
             bulk: link(Lane::Bulk, Some(Arc::clone(&liveness))),
             liveness,
             detector,
+            quick_rate_promised: LastContact::default(),
         }
     }
 
@@ -75,6 +81,19 @@ impl Peer {
                 context.status.routes().record_overdue_echo(node);
             }
         }
+    }
+
+    fn wants_quick_rate(&self, context: &TransportContext) -> bool {
+        self.detector.quick_rate_requested.ago(context).is_some_and(|ago| ago < QUICK_RATE_KEPT)
+    }
+
+    /// Returns whether the next status promises the quick rate, and records such a promise.
+    fn promises_quick_rate(&self, context: &TransportContext, node: NodeId) -> bool {
+        let promises = self.wants_quick_rate(context) && context.is_near(node);
+        if promises {
+            self.quick_rate_promised.record(context);
+        }
+        promises
     }
 
     fn close(&self, reason: &str) {
@@ -233,7 +252,8 @@ impl Peers {
                 wants_pong,
                 arrived: peer.detector.traffic.report(),
             };
-            let Some(status) = context.status.next_for(node, flags) else { continue };
+            let is_quick = peer.promises_quick_rate(context, node);
+            let Some(status) = context.status.next_for(node, flags, is_quick) else { continue };
             peer.liveness.send_status(&status);
             if is_doubtful {
                 peer.control.send_status(&status);
@@ -241,6 +261,31 @@ impl Peers {
             }
         }
         copies
+    }
+
+    /// Sends an extra status to each peer that expects one, or `with_report` to all. Returns whether more
+    /// may be due.
+    pub(super) fn send_extra_statuses(&self, context: &TransportContext, with_report: bool) -> bool {
+        let lapse_after = quick_interval(context.heartbeat) * LAPSE_TICKS;
+        let mut continues = false;
+        for (&node, peer) in self.0.read().iter() {
+            let is_quick = peer.promises_quick_rate(context, node);
+
+            // The statuses outlast their promise, so that the peer learns of its end in time.
+            let is_expected = peer.quick_rate_promised.ago(context).is_some_and(|ago| ago < lapse_after);
+            continues |= is_expected || peer.wants_quick_rate(context);
+            if (is_expected || with_report)
+                && let Some(status) = context.status.extra_for(node, is_quick, with_report)
+            {
+                peer.liveness.offer_status(status);
+            }
+        }
+        continues
+    }
+
+    /// Ends the due ticks of the lapse detectors. Returns when the next one is due.
+    pub(super) fn count_quick_ticks(&self, context: &TransportContext) -> Option<Instant> {
+        self.0.read().values().filter_map(|peer| peer.detector.quick_tick(context)).min()
     }
 
     pub(super) fn addr(&self, node: NodeId) -> Option<String> {

@@ -12,7 +12,7 @@ use super::moves::tests::{moved, pending};
 use super::options::FRAGMENT_BYTES;
 use super::quarantine::{self, ChallengeResponse, DuplicatedNodes};
 use super::routes::Route;
-use super::status::Status;
+use super::status::{Schedule, Status};
 use super::{Lane, fragment};
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -84,6 +84,7 @@ fn statuses(recording: &mut Recording) {
     status["flags"]["is_stalled"] = false.into();
     status["links"]["2"]["is_monitored"] = false.into();
     recording.binary::<Status>("Status frame", &[first, status]);
+    recording.binary::<Schedule>("Schedule after a status", &[json!({"is_quick": true, "is_extra": false})]);
     recording.variants::<Route>("Route");
 }
 

@@ -102,6 +102,11 @@ impl SendQueue {
         wake.notify_one();
     }
 
+    /// Returns whether a status waits to be sent.
+    pub(super) fn has_status(&self) -> bool {
+        self.status.is_some()
+    }
+
     /// Moves about [`WRITE_BATCH_BYTES`] of frames and one fragment to `batch`, dropping the frames for which
     /// `keep` returns `false`. A frame whose first fragment was taken is always completed.
     pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {

@@ -2,7 +2,7 @@
 //!
 //! A status shows that its sender is alive, and carries the sender's view of its links and its node report.
 //! Idle nodes send one at a slow rate. If either needs it, they send one in every heartbeat interval, which
-//! is the *full rate*.
+//! is the *full rate*. At the [quick rate](super::quick_rate), extra statuses fill the time between those.
 //!
 //! A status needs no response. It echoes the timestamp of the last status from the other side, with the
 //! time since that status arrived, which yields the round trip as in NTP's symmetric mode (RFC 5905). Only
@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_primitives::NodeId;
-use quorate_primitives::codec::{Decoder, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -45,6 +45,37 @@ pub(super) struct Status {
     links: Option<LinkReport>,
     /// The sender's node report, which the transport does not interpret. It is included in the same way.
     report: Option<Bytes>,
+    /// It follows the other fields unless it has its default, so that version 3 never gets it.
+    #[serde(skip)]
+    pub(super) schedule: Schedule,
+}
+
+/// How a status relates to the sender's other statuses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Schedule {
+    /// The next status follows within one quick interval.
+    pub(super) is_quick: bool,
+    /// This is no periodic status. The receiver reads only its report, because routes and suspicion count in
+    /// periodic statuses.
+    pub(super) is_extra: bool,
+}
+
+impl Status {
+    fn into_frame(self) -> PeerFrame {
+        let mut body = Vec::new();
+        put_value(&mut body, &self);
+        if self.schedule != Schedule::default() {
+            put_value(&mut body, &self.schedule);
+        }
+        PeerFrame::control(FrameKind::Status, body.into())
+    }
+
+    fn from_body(body: Bytes) -> Result<Self, DecodeError> {
+        let mut input = Decoder::new(body);
+        let status = input.value()?;
+        let schedule = if input.remaining() == 0 { Schedule::default() } else { input.value()? };
+        Ok(Self { schedule, ..status })
+    }
 }
 
 /// The part of a status that describes the sender's side of its connections to the receiver.
@@ -185,7 +216,7 @@ impl StatusExchange {
     }
 
     /// Returns the status for a peer, if one is due in this interval.
-    pub(super) fn next_for(&self, node: NodeId, flags: StatusFlags) -> Option<PeerFrame> {
+    pub(super) fn next_for(&self, node: NodeId, flags: StatusFlags, is_quick: bool) -> Option<PeerFrame> {
         let state = &mut *self.state.lock();
         let peer = state.peers.get_mut(&node)?;
         let is_slow = !flags.wants_full_rate && !peer.wants_full_rate;
@@ -194,7 +225,17 @@ impl StatusExchange {
             return None;
         }
         peer.silent_since = is_slow.then_some(state.versions);
-        Some(self.encode(state, &state.peers[&node], flags))
+        let schedule = Schedule { is_quick, is_extra: false };
+        Some(Status { schedule, ..self.status(state, &state.peers[&node], flags) }.into_frame())
+    }
+
+    /// Returns an extra status for a peer.
+    pub(super) fn extra_for(&self, node: NodeId, is_quick: bool, with_report: bool) -> Option<PeerFrame> {
+        let state = &*self.state.lock();
+        let status = self.status(state, state.peers.get(&node)?, StatusFlags::default());
+        let schedule = Schedule { is_quick, is_extra: true };
+        let report = status.report.filter(|_| with_report);
+        Some(Status { schedule, report, links: None, ..status }.into_frame())
     }
 
     /// Returns a status in response to one from a member of the cluster whose address this node has not
@@ -206,11 +247,11 @@ impl StatusExchange {
             ..PeerExchange::default()
         };
         let flags = StatusFlags { wants_full_rate: true, ..StatusFlags::default() };
-        self.encode(&self.state.lock(), &peer, flags)
+        self.status(&self.state.lock(), &peer, flags).into_frame()
     }
 
-    fn encode(&self, own: &ExchangeState, peer: &PeerExchange, flags: StatusFlags) -> PeerFrame {
-        let status = Status {
+    fn status(&self, own: &ExchangeState, peer: &PeerExchange, flags: StatusFlags) -> Status {
+        Status {
             sent: Timestamp { process: self.process, uptime_us: self.started.elapsed().as_micros() as u64 },
             echo: peer.to_echo.map(|(sent, arrived)| (sent, arrived.elapsed().as_micros() as u64)),
             excused: if peer.silent_since.is_some() { SLOW_STATUS_HEARTBEATS } else { 0 },
@@ -219,10 +260,8 @@ impl StatusExchange {
             versions: own.versions,
             links: (peer.acknowledged.links != own.versions.links).then(|| own.links.clone()),
             report: (peer.acknowledged.report != own.versions.report).then(|| own.report.clone()),
-        };
-        let mut body = Vec::new();
-        put_value(&mut body, &status);
-        PeerFrame::control(FrameKind::Status, body.into())
+            schedule: Schedule::default(),
+        }
     }
 
     /// Processes a status message of a peer. `is_accepted` is true if it arrived on a connection that the
@@ -234,12 +273,12 @@ impl StatusExchange {
         is_accepted: bool,
         body: Bytes,
     ) -> Result<Status, FrameError> {
-        let mut status: Status = Decoder::new(body).value().map_err(|_| FrameError::BadStatus)?;
+        let mut status = Status::from_body(body).map_err(|_| FrameError::BadStatus)?;
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&node) else { return Ok(status) };
         let mut routes = self.routes();
 
-        if lane == Lane::Liveness {
+        if lane == Lane::Liveness && !status.schedule.is_extra {
             if is_accepted {
                 peer.to_echo = Some((status.sent, Instant::now()));
             }
@@ -260,12 +299,14 @@ impl StatusExchange {
         }
 
         peer.newest = status.sent;
-        peer.wants_full_rate = status.flags.wants_full_rate;
-        peer.acknowledged = status.acknowledged;
-        if status.links.is_some() {
-            peer.received.links = status.versions.links;
+        if !status.schedule.is_extra {
+            peer.wants_full_rate = status.flags.wants_full_rate;
+            peer.acknowledged = status.acknowledged;
+            if status.links.is_some() {
+                peer.received.links = status.versions.links;
+            }
+            routes.record_status(node, status.excused, status.links.take());
         }
-        routes.record_status(node, status.excused, status.links.take());
 
         if let Some(report) = status.report.take().filter(|_| peer.received.report != status.versions.report)
         {
@@ -309,7 +350,7 @@ mod tests {
 
     fn next(from: &StatusExchange, wants_full_rate: bool) -> Option<Bytes> {
         from.tick();
-        Some(from.next_for(1, StatusFlags { wants_full_rate, ..StatusFlags::default() })?.body)
+        Some(from.next_for(1, StatusFlags { wants_full_rate, ..StatusFlags::default() }, false)?.body)
     }
 
     fn deliver(to: &StatusExchange, body: Option<Bytes>) {
@@ -377,6 +418,22 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn extra_status_brings_an_urgent_report_and_measures_nothing() {
+        let (one, two) = (node(100), node(200));
+        deliver(&one, next(&two, true));
+        one.publish(Bytes::from("news"));
+        let extra = |with_report| one.extra_for(1, true, with_report).unwrap().body;
+
+        let status = two.receive(1, Lane::Liveness, true, extra(false)).unwrap();
+        assert_eq!(status.schedule, Schedule { is_quick: true, is_extra: true });
+        assert!(two.reports.borrow().is_empty());
+
+        deliver(&two, Some(extra(true)));
+        two.tick();
+        assert_eq!((&two.reports.borrow()[&1][..], two.routes().link(1).direct_ms), (&b"news"[..], None));
+    }
+
     /// A node that can be paused. Statuses wait in its inbox meanwhile, as they do in a socket.
     struct Process {
         exchange: StatusExchange,
@@ -422,7 +479,7 @@ mod tests {
             self.exchange.tick();
             let flags = StatusFlags { wants_full_rate: true, ..StatusFlags::default() };
             let peers = self.exchange.routes().own_report().into_keys();
-            peers.map(|peer| (peer, self.exchange.next_for(peer, flags).unwrap().body)).collect()
+            peers.map(|peer| (peer, self.exchange.next_for(peer, flags, false).unwrap().body)).collect()
         }
     }
 

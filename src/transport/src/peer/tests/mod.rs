@@ -8,6 +8,8 @@ mod handshake;
 mod harness;
 #[cfg(feature = "simulation")]
 mod narrow_links;
+#[cfg(feature = "simulation")]
+mod quick_rate;
 mod routes;
 #[cfg(feature = "simulation")]
 mod simulated;
