@@ -290,6 +290,7 @@ impl ControlPlane {
         let transport = storage.transport.clone();
         self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
         self.spawn("availability", self.availability.clone().run(self.status.clone()));
+        self.spawn("new leaders", crate::health::new_leaders::follow(self.reports.node.clone()));
         self.spawn("node report", self.reports.clone().run());
         self.spawn("node monitor", self.monitor.clone().watch_local());
         self.spawn("metrics history", self.history.clone().run());

@@ -371,6 +371,11 @@ impl Group {
         self.reads.lookups() + self.entry_sizes().get_sample_sum() as u64
     }
 
+    /// Returns a number that grows whenever this replica serves a client, also through a follower.
+    pub fn client_activity(&self) -> u64 {
+        self.operations() + self.reads.served_read_indexes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Measures the replicas that are catching up, and slows the writes if one needs that. Must be called
     /// every [`limits::PACE_INTERVAL`]. The log may still grow by `headroom_bytes`.
     pub fn pace_catch_ups(&self, headroom_bytes: u64) {

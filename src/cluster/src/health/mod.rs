@@ -7,6 +7,7 @@ pub(crate) mod events;
 mod health_metrics;
 pub(crate) mod key_stats;
 pub(crate) mod metrics_history;
+pub(crate) mod new_leaders;
 pub(crate) mod node_reports;
 pub(crate) mod resource_monitor;
 pub(crate) mod status;

@@ -11,9 +11,10 @@ use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::codec::{Decoder, put_value};
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use crate::admin_requests::{LedGroup, NodeReport};
 use crate::changes::Changes;
@@ -119,9 +120,12 @@ impl NodeReports {
         let mut service = self.service.subscribe();
         let mut operations_before = 0;
         let mut active_at = Instant::now();
+        let mut client_activity = BTreeMap::new();
 
         loop {
             self.monitor_peers();
+            self.use_quick_rate(&mut client_activity);
+            let is_urgent = self.has_unreported_leadership();
             let report = self.own();
 
             let [hits, misses] = self.node.requests().operations.hits_and_misses();
@@ -137,6 +141,10 @@ impl NodeReports {
                 storage.transport.publish_report(wire::encode(|out| put_value(out, &report)));
                 self.published.send_replace(Some(report));
             }
+            // The nodes without a replica learn of a new leader only from its report.
+            if is_urgent && storage.cluster_version() >= ClusterVersion::V4 {
+                storage.transport.send_report_now();
+            }
 
             let has_changed = tokio::select! {
                 biased;
@@ -148,7 +156,46 @@ impl NodeReports {
                 active_at = Instant::now();
                 storage.activity.set_idle(false);
                 // Changes come in bursts, so wait briefly and report the whole burst at once.
-                sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
+                let _ = timeout(AVAILABILITY_CHECK_INTERVAL_MIN, self.await_unreported_leadership()).await;
+            }
+        }
+    }
+
+    /// Returns whether this node serves a group in a term that its published report lacks.
+    fn has_unreported_leadership(&self) -> bool {
+        let published = self.published.borrow();
+        let is_reported = |group, term| {
+            let mut led = published.iter().flat_map(|report| &report.led);
+            led.any(|led| (led.group, led.term) == (group, term) && !led.lacks_quorum)
+        };
+
+        self.node.storage().replicas.all().iter().filter(|replica| replica.leads()).any(|replica| {
+            let status = replica.status();
+            status.leadership_seen().is_some_and(|(term, _)| !is_reported(replica.id(), term))
+                && status.is_available()
+        })
+    }
+
+    async fn await_unreported_leadership(&self) {
+        let mut roles = self.node.storage().replicas.deps().roles.subscribe();
+        while !self.has_unreported_leadership() && roles.changed().await.is_ok() {}
+    }
+
+    /// Sends statuses at the quick rate to the voters of the groups that this node leads, if it has served a
+    /// client since the last call. `activity` has the count of each group at that call.
+    fn use_quick_rate(&self, activity: &mut BTreeMap<GroupId, u64>) {
+        let storage = self.node.storage();
+        let before = std::mem::take(activity);
+        activity.extend(storage.data_groups().map(|group| (group.id(), group.client_activity())));
+
+        let has_served = |(&group, count): (&GroupId, &u64)| {
+            *count > before.get(&group).copied().unwrap_or(0) && storage.leads(group)
+        };
+        if storage.cluster_version() >= ClusterVersion::V4 && activity.iter().any(has_served) {
+            for replica in storage.replicas.all().iter().filter(|replica| replica.leads()) {
+                for voter in replica.status().voters() {
+                    storage.transport.use_quick_rate(voter);
+                }
             }
         }
     }

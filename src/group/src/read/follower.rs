@@ -73,6 +73,7 @@ impl Reads {
         if self.status.leader() != Some(self.node) {
             return None;
         }
+        self.served_read_indexes.fetch_add(1, Ordering::Relaxed);
         let applied = &self.leadership.applied;
         applied.evictor.record_follower_reads(&request.read_positions, applied.version());
         let within = self.leadership.transport.with_round_trips(READ_INDEX_WAIT_MAX);

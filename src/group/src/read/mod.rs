@@ -104,6 +104,8 @@ pub struct Reads {
     pub(crate) fresh_at: AtomicU64,
     /// The highest read index that this replica did not apply in time for a follower read.
     missed_read_index: AtomicU64,
+    /// The number of read indexes that this replica has given to other nodes.
+    pub(crate) served_read_indexes: AtomicU64,
     /// Whether a read round that renews `fresh_at` for stale reads is in flight.
     refreshing: AtomicBool,
     /// The number of keys and scan pages read from this replica.
@@ -135,6 +137,7 @@ impl Reads {
             snapshot_throttle: deps.snapshot_throttle.clone(),
             fresh_at: AtomicU64::new(0),
             missed_read_index: AtomicU64::new(0),
+            served_read_indexes: AtomicU64::new(0),
             refreshing: AtomicBool::new(false),
             lookups: AtomicU64::new(0),
             read_index_requests: AtomicU64::new(0),

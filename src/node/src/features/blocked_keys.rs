@@ -103,7 +103,9 @@ impl BlockedKeys {
         let mut remote = RemoteWait { router, leader, cancellation };
         let request = WaitRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
 
-        if leader_wait::wait_at(router, leader, rpc::BLOCKED_KEYS, &request, REMOTE_BLOCK_MAX).await.is_some()
+        if leader_wait::wait_at(router, group, leader, rpc::BLOCKED_KEYS, &request, REMOTE_BLOCK_MAX)
+            .await
+            .is_some()
         {
             remote.cancellation.take();
         } else {

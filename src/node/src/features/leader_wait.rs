@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_group::wire;
-use quorate_primitives::NodeId;
 use quorate_primitives::codec::put_value;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{Lane, Service};
 use serde::Serialize;
 use tokio::runtime::Handle;
@@ -18,10 +18,11 @@ use tokio::time::sleep;
 use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX};
 use crate::routing::Router;
 
-/// Sends a request to wait for at most `limit`. Returns the response, or `None` if the leader fails, because
-/// it then cannot report what happens at its successor.
+/// Sends a request to wait for at most `limit`. Returns the response, or `None` if the leader fails or is
+/// replaced, because it cannot report what happens at its successor.
 pub(super) async fn wait_at(
     router: &Router,
+    group: GroupId,
     leader: NodeId,
     service: Service,
     request: &impl Serialize,
@@ -29,7 +30,7 @@ pub(super) async fn wait_at(
 ) -> Option<Bytes> {
     // The extra second lets the response arrive when the leader ends the wait at the limit.
     let within = limit + Duration::from_secs(1);
-    router.call_unless_failed(leader, service, encode(request), within).await.ok()
+    router.call_leader(&[group], leader, service, encode(request), within).await.ok()
 }
 
 /// Sends the request that ends a wait, in the background. If it is lost, the wait ends at its limit.

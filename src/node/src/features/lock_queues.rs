@@ -75,7 +75,7 @@ impl QueuedRequest {
         }
 
         let message = QueueMessage::Wait { group, request: self.request.clone(), limit };
-        result_of(leader_wait::wait_at(router, leader, rpc::LOCK_QUEUE, &message, limit).await)
+        result_of(leader_wait::wait_at(router, group, leader, rpc::LOCK_QUEUE, &message, limit).await)
     }
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn cancel(router: &Router, key: &Key, owner: &str, deadline: In
             cancel_locally(router, group, key, owner)
         } else {
             let within = deadline.saturating_duration_since(Instant::now());
-            match router.call_unless_failed(node, rpc::LOCK_QUEUE, body.clone(), within).await {
+            match router.call_leader(&[group], node, rpc::LOCK_QUEUE, body.clone(), within).await {
                 Ok(response) => result_of(Some(response)),
                 Err(error) => return Attempt::Unavailable(error.to_string()),
             }

@@ -220,7 +220,8 @@ impl Reader {
         let body = rpc::put_read(&read, trace::current_trace().as_deref());
         let started = Instant::now();
 
-        let mut call = pin!(self.router.call_unless_failed(node, rpc::READ, body, left(deadline)));
+        let groups = [read.group];
+        let mut call = pin!(self.router.call_leader(&groups, node, rpc::READ, body, left(deadline)));
         let mut wait = left(attempt_deadline);
         let response = loop {
             if let Ok(response) = timeout(wait, &mut call).await {
@@ -229,8 +230,7 @@ impl Reader {
             // The first timeout may be a lost response. After that, a responsive leader is probably still
             // executing a heavy read or sending a large value, which another retry would only start again.
             let is_first_timeout = !has_timed_out.swap(true, Ordering::Relaxed);
-            let is_replaced = self.router.presumed_leader(read.group).is_some_and(|leader| leader != node);
-            if is_first_timeout || is_replaced || self.router.is_unresponsive(node) {
+            if is_first_timeout || self.router.is_unresponsive(node) {
                 break Err(CallError::Lost("no response in time".into()));
             }
             wait = LEADER_CHECK_INTERVAL;

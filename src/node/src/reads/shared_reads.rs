@@ -19,7 +19,7 @@ use quorate_group::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndex, Read
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::limits::{GROUPS_MAX, HEAVY_READ_BYTES};
 use quorate_primitives::time::GroupTime;
-use quorate_primitives::{GroupId, NodeId, mutant, task};
+use quorate_primitives::{Few, GroupId, NodeId, mutant, task};
 use quorate_runtime::batching::{Batches, Execution};
 use quorate_runtime::client_memory::wait_for_evictions;
 use quorate_state::map::Lookup;
@@ -150,7 +150,8 @@ async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec
     });
 
     let timeout = router.with_round_trips(READ_ATTEMPT_MAX).min(left(deadline));
-    let Ok(response) = router.call_unless_failed(leader, rpc::SHARED_READS, body, timeout).await else {
+    let ids: Few<GroupId> = groups.iter().map(|waiting| waiting.group).collect();
+    let Ok(response) = router.call_leader(&ids, leader, rpc::SHARED_READS, body, timeout).await else {
         return;
     };
     let read =

@@ -13,6 +13,7 @@ use quorate_api::error::Result;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{CallError, Health, Lane, Service};
+use tokio::sync::Notify;
 
 use super::Router;
 
@@ -20,6 +21,8 @@ use super::Router;
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
     all: RwLock<BTreeMap<GroupId, NodeId>>,
+    /// Notified when a group may have a new leader.
+    pub(super) changed: Notify,
 }
 
 impl Router {
@@ -48,6 +51,19 @@ impl Router {
             Some(leader) => drop(all.insert(group, leader)),
             None => drop(all.remove(&group)),
         }
+    }
+
+    /// Clears the cached leader of a group if it is `node`, and not already its successor.
+    pub(super) fn forget_leader(&self, group: GroupId, node: NodeId) {
+        let mut all = self.leaders.all.write();
+        if all.get(&group) == Some(&node) {
+            all.remove(&group);
+        }
+    }
+
+    /// Makes the slow requests check whether their groups have new leaders.
+    pub fn check_waiting_requests(&self) {
+        self.leaders.changed.notify_waiters();
     }
 
     /// Returns the cached leader of a group, unless it is unresponsive.

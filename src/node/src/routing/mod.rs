@@ -6,6 +6,7 @@
 
 mod interruptions;
 mod leader_cache;
+mod leader_change;
 pub(crate) mod namespace_identity;
 mod outages;
 mod presence;
@@ -131,7 +132,7 @@ impl Router {
                         last_seen = format!("node {node} is not the leader");
                     }
                     Attempt::Unavailable(why) => {
-                        self.cache_leader(group, None);
+                        self.forget_leader(group, node);
                         last_seen = format!("node {node}: {why}");
                     }
                 },

@@ -125,7 +125,7 @@ impl Coordinator {
             GroupLatch::Remote { transport: self.router.storage.transport.clone(), leader, group, id };
         let request = LatchRequest { group, id, timeout_ms: millis_until(deadline), keys };
         let body = wire::encode(|out| put_value(out, &request));
-        let response = self.router.call_unless_failed(leader, rpc::LATCH, body, left(deadline)).await;
+        let response = self.router.call_leader(&[group], leader, rpc::LATCH, body, left(deadline)).await;
         match response.map(|response| rpc::forwarded(response, |_| Ok(()))) {
             Ok(Ok(response)) => attempt_of(response.map(|()| latch)),
             Ok(Err(error)) => Attempt::Unavailable(error.to_string()),

@@ -44,7 +44,7 @@ impl Coordinator {
                 return attempt_of(self.precheck_local(group, prepares, blocked_after));
             }
             let body = encode_request(group, prepares, blocked_after);
-            let response = self.router.call_unless_failed(node, rpc::PRECHECK, body, left(deadline)).await;
+            let response = self.router.call_leader(&[group], node, rpc::PRECHECK, body, left(deadline)).await;
             match response.map(|response| wire::decode(response, Decoder::value)) {
                 Ok(Ok(response)) => attempt_of(response),
                 Ok(Err(error)) => Attempt::Unavailable(error.to_string()),

@@ -24,7 +24,7 @@ use quorate_telemetry::trace;
 use quorate_telemetry::trace::TARGET;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use quorate_transport::peer::CallError;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument as _;
 
 use super::Writer;
@@ -32,7 +32,7 @@ use super::admission::check_namespace_quotas;
 use super::large_command::staged_batch;
 use crate::deadline::{left, millis_until};
 use crate::errors::contention_timeout;
-use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
+use crate::limits::{ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
 use crate::metadata::META_GROUP;
 use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
 use crate::rpc;
@@ -227,7 +227,7 @@ impl Writer {
 
     /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the
     /// attempt ends with an unknown outcome as soon as another leader is known. Without a local replica, this
-    /// node only learns of one by trying the other replicas, so the attempt also ends when the node fails.
+    /// node may miss the new leader's report, so the attempt also ends when the node fails.
     pub async fn try_write(
         &self,
         node: NodeId,
@@ -236,7 +236,7 @@ impl Writer {
         deadline: Instant,
     ) -> Attempt<Replies> {
         tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
-        let mut attempt = pin!(async {
+        let attempt = pin!(async {
             if node == self.router.id {
                 attempt_of(self.propose_local(group, batch.clone(), deadline).await)
             } else {
@@ -244,22 +244,18 @@ impl Writer {
             }
         });
 
-        loop {
-            if let Ok(attempt) = timeout(LEADER_CHECK_INTERVAL, &mut attempt).await {
-                return attempt;
-            }
-
-            let is_replaced = self.router.presumed_leader(group).is_some_and(|leader| leader != node);
-            if is_replaced
-                || (self.router.storage.replicas.get(group).is_none() && self.router.has_failed(node))
-            {
-                return Attempt::Finished(Err(unknown(
-                    group,
-                    deadline,
-                    format!("node {node} failed or lost the leadership"),
-                )));
-            }
-        }
+        let router = &self.router;
+        let gives_up = || {
+            router.is_replaced(group, node)
+                || router.storage.replicas.get(group).is_none() && router.has_failed(node)
+        };
+        router.unless(attempt, gives_up).await.unwrap_or_else(|| {
+            Attempt::Finished(Err(unknown(
+                group,
+                deadline,
+                format!("node {node} failed or lost the leadership"),
+            )))
+        })
     }
 
     /// Sends a batch to another node, which passes it to its own [`Self::propose_local`].

@@ -22,9 +22,8 @@ use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId, task};
 use quorate_transport::peer::{CallError, PeerState, Responder};
 use script_frames::ScriptFrames;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use crate::limits::LEADER_CHECK_INTERVAL;
 use crate::requests::Requests;
 use crate::rpc;
 
@@ -217,15 +216,11 @@ impl RespBridge {
         message: Bytes,
         deadline: Instant,
     ) -> Result<Bytes> {
-        let mut call = pin!(self.scripts.send(node, message, deadline));
-        let response = loop {
-            if let Ok(response) = timeout(LEADER_CHECK_INTERVAL, &mut call).await {
-                break response;
-            }
-            if self.requests.router.leader_of(key).is_some_and(|(leader, _)| leader != node) {
-                break Err(CallError::Lost("it lost the leadership".into()));
-            }
-        };
+        let router = &self.requests.router;
+        let call = pin!(self.scripts.send(node, message, deadline));
+        let is_replaced = || router.leader_of(key).is_some_and(|(leader, _)| leader != node);
+        let lost = || Err(CallError::Lost("it lost the leadership".into()));
+        let response = router.unless(call, is_replaced).await.unwrap_or_else(lost);
         response.map_err(|error| {
             let detail = format!("node {node}: {error}");
             match error {
