@@ -243,6 +243,12 @@ fn background_traffic_does_not_block_requests_on_a_narrow_link() {
     assert_valid(Profile::FiveNodes, 452..453);
 }
 
+#[test]
+#[ignore = "slow: over a second of CPU time"]
+fn paused_leader_costs_150_ms_and_short_pauses_cause_few_elections() {
+    assert_valid(Profile::PausedLeader, 0..short_or_full(2, 12));
+}
+
 /// Regression test: two nodes stayed unavailable, because their links to the leader still carried probes.
 #[test]
 #[ignore = "long: simulates five nodes under load"]

@@ -177,6 +177,8 @@ pub enum Script {
     StuckVoter,
     /// The leader's links to two of its four peers carry 5 kB/s. With odd seeds they drop large packets.
     NarrowLinks,
+    /// The leader pauses for various times under steady traffic.
+    PausedLeader,
 }
 
 /// A measurement of the coordinator of cross-group writes. That node commits the unconditional writes of

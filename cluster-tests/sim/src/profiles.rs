@@ -111,6 +111,8 @@ pub enum Profile {
     /// Scripted: the leader's links to two of its four peers carry 5 kB/s. With odd seeds they drop large
     /// packets.
     NarrowLinks,
+    /// Scripted: the leader pauses for various times under steady traffic, in a group on three of five nodes.
+    PausedLeader,
     /// Scenario: cross-group writes to a thousand keys, compared with a million.
     PopularKeys,
     /// Scenario: other requests need the keys that consecutive commit rounds (batches of cross-group
@@ -180,6 +182,7 @@ impl Profile {
             Self::LostCandidate => "lost-candidate",
             Self::StuckVoter => "stuck-voter",
             Self::NarrowLinks => "narrow-links",
+            Self::PausedLeader => "paused-leader",
             Self::PopularKeys => "popular-keys",
             Self::FairRounds => "fair-rounds",
             Self::ManyClients => "many-clients",
@@ -199,7 +202,11 @@ impl Profile {
     pub(crate) fn seconds(self) -> Option<u64> {
         match self {
             Self::Redis => Some(2),
-            Self::FailedLeader | Self::LostCandidate | Self::StuckVoter | Self::NarrowLinks => Some(0),
+            Self::FailedLeader
+            | Self::LostCandidate
+            | Self::StuckVoter
+            | Self::NarrowLinks
+            | Self::PausedLeader => Some(0),
             _ => None,
         }
     }
@@ -281,6 +288,8 @@ impl Plan {
             Profile::NarrowLinks => {
                 Self { script: Some(Script::NarrowLinks), nodes: 5, replication_factor: 5, ..scripted }
             }
+
+            Profile::PausedLeader => Self { script: Some(Script::PausedLeader), nodes: 5, link, ..scripted },
 
             Profile::PopularKeys => measured(Scenario::PopularKeys),
             Profile::FairRounds => measured(Scenario::FairRounds),
@@ -555,7 +564,6 @@ impl Plan {
 
             Profile::Failover => Self {
                 faults: vec![Fault::IsolateLeader, Fault::RefuseLeader, Fault::Pause, Fault::Kill],
-                timing_ms: [20, 100, 200],
                 groups: self.groups,
                 txn_clients: self.txn_clients,
                 keys: 4,

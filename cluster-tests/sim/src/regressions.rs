@@ -4,6 +4,8 @@
 //! testing anything. A script waits for the state that the bug needs, and fails if that state does not
 //! occur.
 
+mod paused_leader;
+
 use std::io::ErrorKind;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -46,6 +48,7 @@ pub(crate) fn inject(sim: &mut Simulation) -> Result<(), Violation> {
         Some(Script::LostCandidate) => lose_candidate(sim),
         Some(Script::StuckVoter) => remove_beside_stuck_voter(sim),
         Some(Script::NarrowLinks) => narrow_two_links_of_the_leader(sim),
+        Some(Script::PausedLeader) => paused_leader::inject(sim),
         None => Ok(()),
     }
 }
