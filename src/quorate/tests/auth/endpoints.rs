@@ -83,7 +83,7 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
         }
         RouteAccess::Keys if pattern.starts_with("/v1/locks") && reads => (
             &["%R~lock:* +@all -@admin db=default"],
-            vec!["%W~* +@all -@admin", "%R~user:* +@all -@admin db=default", "admin"],
+            vec!["%W~* +@all -@admin -lock.acquire", "%R~user:* +@all -@admin db=default", "admin"],
         ),
         RouteAccess::Keys if pattern.starts_with("/v1/locks") => (
             &["%W~lock:* +@all -@admin db=default"],
