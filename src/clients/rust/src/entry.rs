@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::base64::{BASE64, Engine as _};
 use crate::finite::Finite;
+use crate::locks::Fence;
 use crate::{ClientError, OwnedLock, millis, to_json};
 
 /// The value of a key.
@@ -200,8 +201,7 @@ pub struct Put {
     pub(crate) if_version: Option<u64>,
     pub(crate) if_absent: bool,
     pub(crate) if_present: bool,
-    /// The value of the fence header: a lock's name and its fencing token.
-    pub(crate) fence: Option<String>,
+    pub(crate) fence: Option<Fence>,
 }
 
 impl Put {
@@ -266,7 +266,7 @@ impl Put {
     /// Sets the key only if the caller still owns this lock, by sending its fencing token. Without
     /// [`Self::expires_in`], the key keeps its TTL.
     pub fn fenced_by(self, lock: &OwnedLock) -> Self {
-        Self { fence: Some(lock.header()), ..self }
+        Self { fence: Some(Fence::of(lock)), ..self }
     }
 
     pub(crate) fn body(&self) -> Result<String, ClientError> {

@@ -55,7 +55,8 @@ pub enum ClientError {
     /// The cluster rejected the request.
     #[error("{0}")]
     Rejected(Box<ProblemDetails>),
-    /// The client's embedded node has stopped, so every further call fails too. Nothing was sent.
+    /// The client's embedded node has stopped, so every further call fails too, and nothing was sent. A wait
+    /// for a lock also ends in this way if the client is [closed](crate::Client::close).
     #[error("{0}")]
     Closed(String),
 }

@@ -7,9 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::entry::ReceivedEntry;
-use crate::{
-    ApiRequest, Client, ClientError, FetchedEntry, ProblemType, Put, PutResult, after, headers, millis,
-};
+use crate::{ApiRequest, Client, ClientError, FetchedEntry, ProblemType, Put, PutResult, after, millis};
 
 /// The guarantee of a read. See `docs/concepts/guarantees.md`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -84,7 +82,7 @@ impl Client {
             request = request.if_version(version);
         }
         if let Some(fence) = put.fence {
-            request = request.header(headers::FENCE, fence);
+            request = fence.add_to(request, &self.namespace);
         }
         if put.if_absent {
             request = request.header(header::IF_NONE_MATCH, "*");

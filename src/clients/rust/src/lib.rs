@@ -29,7 +29,7 @@
 //! | Batches and transactions | [`Client::batch`], [`Transaction`] |
 //! | Scanning and watching keys | [`Client::scan`], [`Client::watch`] |
 //! | Loading missing keys without a stampede | [`Cache`] |
-//! | Distributed locks | [`Client::lock`] |
+//! | Distributed locks | [`Client::lock`], [`LockOptions`], [`Client::lock_holder`] |
 //! | Adding and removing voters | [`Client::voters`] |
 //! | Errors | [`ClientError`], [`ProblemType`] |
 //! | Client-side caching with bounded staleness | [`NearCache`] |
@@ -57,6 +57,7 @@ mod headers;
 mod http_transport;
 mod keys;
 mod lock_guard;
+mod lock_options;
 mod locks;
 mod many;
 mod near_cache;
@@ -65,6 +66,7 @@ mod options;
 mod pool;
 mod problem_type;
 mod random;
+mod releases;
 mod request;
 mod routing;
 mod scan;
@@ -99,11 +101,13 @@ pub use self::error::{ClientError, Outcome, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, Resolver, ResponseBody};
 pub use self::keys::Consistency;
 pub use self::lock_guard::{LockError, LockGuard};
-pub use self::locks::OwnedLock;
+pub use self::lock_options::LockOptions;
+pub use self::locks::{LockHolder, OwnedLock};
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
 pub use self::operation::{Operation, OperationResult};
 pub use self::options::ClientOptions;
 pub use self::problem_type::ProblemType;
+use self::releases::Releases;
 pub use self::request::{ApiRequest, ApiResponse};
 use self::routing::Endpoints;
 pub use self::scan::Scan;
@@ -164,6 +168,7 @@ struct Shared {
     /// The limit on hedges.
     budget: HedgeBudget,
     probes: SharedProbes,
+    releases: Releases,
 }
 
 impl Client {
@@ -229,6 +234,7 @@ impl Client {
                 clock: ClusterClock::default(),
                 budget: HedgeBudget::default(),
                 probes: SharedProbes::default(),
+                releases: Releases::default(),
             }),
             peers,
             token: Token::Fixed(None),

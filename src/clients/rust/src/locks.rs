@@ -1,6 +1,7 @@
 //! Distributed locks with fencing tokens: one owner at a time, whose fenced writes succeed only while it
 //! holds the lock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Method;
@@ -8,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{ApiRequest, Client, ClientError, NODE_WAIT_MAX, ProblemType, after, encode, millis};
+use crate::{ApiRequest, Client, ClientError, NODE_WAIT_MAX, ProblemType, after, encode, headers, millis};
 
 /// An acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -20,6 +21,9 @@ pub struct OwnedLock {
     /// The fencing token, which increases with each new owner. See [`Put::fenced_by`](super::Put::fenced_by).
     pub fence: u64,
     expires_in_ms: u64,
+    /// The namespace in which a client has acquired the lock.
+    #[serde(skip)]
+    namespace: Option<Arc<str>>,
 }
 
 impl OwnedLock {
@@ -27,10 +31,51 @@ impl OwnedLock {
     pub fn expires_in(&self) -> Duration {
         Duration::from_millis(self.expires_in_ms)
     }
+}
 
-    /// Returns the value of the header that makes a write conditional on this lock.
-    pub(crate) fn header(&self) -> String {
-        format!("{}={}", encode(self.name.as_bytes()), self.fence)
+/// The current owner of a lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockHolder {
+    /// The [label](crate::LockOptions::label): the text before the owner's last colon, if it has one.
+    pub label: Option<String>,
+    /// The lock's owner.
+    pub owner: String,
+    /// The owner's fencing token.
+    pub fence: u64,
+    /// The lock's remaining TTL at the time of the read.
+    pub expires_in: Duration,
+}
+
+impl LockHolder {
+    fn of(lock: OwnedLock) -> Self {
+        let label = lock.owner.rsplit_once(':').map(|(label, _)| label.to_owned());
+        Self { label, expires_in: lock.expires_in(), fence: lock.fence, owner: lock.owner }
+    }
+}
+
+/// The condition that a lock still has a fencing token.
+#[derive(Debug, Clone)]
+pub(crate) struct Fence {
+    name_and_token: String,
+    namespace: Option<Arc<str>>,
+}
+
+impl Fence {
+    pub(crate) fn of(lock: &OwnedLock) -> Self {
+        let name_and_token = format!("{}={}", encode(lock.name.as_bytes()), lock.fence);
+        Self { name_and_token, namespace: lock.namespace.clone() }
+    }
+
+    /// Adds the condition to a write in `namespace`.
+    pub(crate) fn add_to(&self, write: ApiRequest, namespace: &str) -> ApiRequest {
+        let write = write.header(headers::FENCE, &self.name_and_token);
+        match self.namespace.as_deref() {
+            Some(of_lock) if of_lock != namespace => {
+                write.header(headers::FENCE_NAMESPACE, encode(of_lock.as_bytes()))
+            }
+            _ => write,
+        }
     }
 }
 
@@ -92,7 +137,7 @@ impl Client {
         let query = if call.keeps_place { "?keep_place=true" } else { "" };
         let request = self.lock_request(Method::PUT, name, query).json(&body).waiting(call.wait);
 
-        match self.call_json(&request).await {
+        match self.call_for_lock(&request).await {
             Err(error) if error.is_definitely(ProblemType::Locked) => Ok(None),
             result => result.map(Some),
         }
@@ -105,7 +150,8 @@ impl Client {
     /// As for [`Self::put`], and [`ProblemType::StaleFence`] if the lock was lost.
     pub async fn renew_lock(&self, lock: &OwnedLock, ttl: Duration) -> Result<OwnedLock, ClientError> {
         let body = json!({ "owner": lock.owner, "ttl_ms": millis(ttl), "fence": lock.fence });
-        self.call_json(&self.lock_request(Method::PUT, &lock.name, "").json(&body).unqueued()).await
+        let client = self.for_lock(lock);
+        client.call_for_lock(&client.lock_request(Method::PUT, &lock.name, "").json(&body).unqueued()).await
     }
 
     /// Releases a lock. Returns whether the owner still held it.
@@ -113,7 +159,7 @@ impl Client {
     /// # Errors
     /// As for [`Self::put`].
     pub async fn release_lock(&self, lock: &OwnedLock) -> Result<bool, ClientError> {
-        self.release_owner(&lock.name, &lock.owner).await
+        self.for_lock(lock).release_owner(&lock.name, &lock.owner).await
     }
 
     /// Like [`Self::release_lock`], for an owner that may not know whether it has the lock. An owner that is
@@ -127,9 +173,40 @@ impl Client {
             released: bool,
         }
 
-        let request =
-            self.lock_request(Method::DELETE, name, &format!("?owner={}", encode(owner.as_bytes())));
-        Ok(self.call_json::<ReleaseResponse>(&request.unqueued()).await?.released)
+        Ok(self.call_json::<ReleaseResponse>(&self.release_request(name, owner)).await?.released)
+    }
+
+    /// Releases a lock for an owner whose attempt may still be in flight. The leader then refuses that
+    /// owner's attempts for ten seconds, so the owner must not be used again.
+    pub(crate) async fn cancel_wait(&self, name: &str, owner: &str) {
+        // If this fails, the lock and the place expire instead.
+        let _ = self.call(&self.release_request(name, owner).header(headers::CANCELLED_WAIT, "true")).await;
+    }
+
+    /// Returns the current owner of a lock, or `None` if the lock is free.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn lock_holder(&self, name: &str) -> Result<Option<LockHolder>, ClientError> {
+        match self.call_json(&self.lock_request(Method::GET, name, "")).await {
+            Ok(lock) => Ok(Some(LockHolder::of(lock))),
+            Err(error) if error.is_miss() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns a client for the namespace of a lock.
+    fn for_lock(&self, lock: &OwnedLock) -> Self {
+        self.namespace(lock.namespace.as_deref().unwrap_or(&self.namespace))
+    }
+
+    async fn call_for_lock(&self, request: &ApiRequest) -> Result<OwnedLock, ClientError> {
+        let lock: OwnedLock = self.call_json(request).await?;
+        Ok(OwnedLock { namespace: Some(self.namespace.clone()), ..lock })
+    }
+
+    fn release_request(&self, name: &str, owner: &str) -> ApiRequest {
+        self.lock_request(Method::DELETE, name, &format!("?owner={}", encode(owner.as_bytes()))).unqueued()
     }
 
     fn lock_request(&self, method: Method, name: &str, query: &str) -> ApiRequest {

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::call::Expect;
+use crate::locks::Fence;
 use crate::operation::{KeyFields, OperationBody, bodies, check_count};
-use crate::{ApiRequest, Client, ClientError, Operation, OperationResult, OwnedLock, headers, to_json};
+use crate::{ApiRequest, Client, ClientError, Operation, OperationResult, OwnedLock, to_json};
 
 /// A condition of a [`Transaction`].
 #[derive(Debug, Clone)]
@@ -58,7 +59,7 @@ pub struct Transaction {
     compare: Vec<Compare>,
     then: Vec<Operation>,
     otherwise: Vec<Operation>,
-    fence: Option<String>,
+    fence: Option<Fence>,
 }
 
 impl Transaction {
@@ -87,7 +88,7 @@ impl Transaction {
 
     /// Executes the transaction only if the caller still owns this lock.
     pub fn fenced_by(self, lock: &OwnedLock) -> Self {
-        Self { fence: Some(lock.header()), ..self }
+        Self { fence: Some(Fence::of(lock)), ..self }
     }
 
     fn request(&self, namespace: &str) -> Result<ApiRequest, ClientError> {
@@ -105,7 +106,7 @@ impl Transaction {
             compared_keys.chain(operations().map(|operation| &operation.key)).next().cloned();
         request.is_write = operations().any(Operation::is_write);
         if let Some(fence) = &self.fence {
-            request = request.header(headers::FENCE, fence);
+            request = fence.add_to(request, namespace);
         }
         Ok(request.at_most_once())
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use serde_json::json;
-use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
@@ -215,11 +214,9 @@ impl Drop for FillLease {
 
         // Dropping the flight without a result makes the waiting callers read the key again.
         self.grant.take_flight();
-        if !self.has_ended
-            && let Ok(runtime) = Handle::try_current()
-        {
+        if !self.has_ended {
             let grant = self.grant.clone();
-            runtime.spawn(async move { grant.release().await });
+            self.grant.client.shared.releases.spawn(async move { grant.release().await });
         }
     }
 }

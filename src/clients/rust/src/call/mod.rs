@@ -172,4 +172,6 @@ mod application_tests;
 #[cfg(test)]
 mod endpoint_tests;
 #[cfg(test)]
+mod lock_tests;
+#[cfg(test)]
 mod tests;

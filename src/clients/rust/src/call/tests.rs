@@ -472,21 +472,6 @@ async fn cancelled_release_still_releases_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_wait_is_released_again_after_its_attempt_has_had_time_to_end() {
-    let (client, nodes) = FakeNodes::start(&["a"], |sent| match sent.method {
-        Method::DELETE => respond(200, r#"{"released":false}"#),
-        _ => Reply::Silence,
-    });
-    let releases = || nodes.requests().iter().filter(|sent| sent.method == Method::DELETE).count();
-    timeout(SECOND / 10, client.lock("l", 30 * SECOND, 30 * SECOND)).await.unwrap_err();
-
-    sleep(SECOND / 5).await;
-    assert_eq!(releases(), 1);
-    sleep(10 * SECOND).await;
-    assert_eq!(releases(), 2);
-}
-
-#[tokio::test(start_paused = true)]
 async fn progress_event_moves_the_cursor_of_a_watch_and_is_not_delivered() {
     let (client, _) = FakeNodes::start(&["a"], |_| events("event: progress\nid: 1\ndata: {}\n\n"));
     let mut watch = client.watch(WatchOptions::default()).await.unwrap();
