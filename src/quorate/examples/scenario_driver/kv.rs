@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::TryStreamExt;
 use quorate_client::{
     ChangeEvent, ClientError, Compare, EntryValue, FetchedEntry, Operation, OperationResult, Put, PutResult,
-    RemovalCause, Transaction, Watch, WatchOptions,
+    RemovalCause, Watch, WatchOptions,
 };
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -31,7 +31,11 @@ impl Driver {
                 let key = bytes(&request.key)?;
                 json!(client.get(&key).await?.map(|found| entry(&key, &found)))
             }
-            "kv_set" => written(client.put(bytes(&request.key)?, put(request)?).await?),
+            "kv_set" => {
+                let put = self.fence(request).await?.iter().fold(put(request)?, Put::fenced_by);
+                written(client.put(bytes(&request.key)?, put).await?)
+            }
+            "kv_delete" | "kv_incr" if request.lock.is_some() => self.fenced_operation(request).await?,
             "kv_delete" => json!(match number(request.if_version.as_ref())? {
                 Some(version) => client.delete_if_version(bytes(&request.key)?, version).await?,
                 None => client.delete(bytes(&request.key)?).await?,
@@ -77,6 +81,15 @@ impl Driver {
             }
             "watch_close" => json!(self.watches.lock().remove(&request.handle).is_some()),
 
+            "cancel_lock" => {
+                self.cancellation(request.handle).notify_one();
+                json!(true)
+            }
+            "close" => {
+                client.close().await;
+                json!(true)
+            }
+
             "invalidate_prefix" => client.invalidate_prefix(&prefix(request)?).await.map(|()| json!(true))?,
             "voters" => {
                 let members = client.voters(request.group).await?;
@@ -95,9 +108,17 @@ impl Driver {
         Ok(result)
     }
 
+    /// Executes a deletion or an increment, which this client fences by means of a transaction.
+    async fn fenced_operation(&self, request: &Request) -> Result<Value, Failure> {
+        let requests = std::slice::from_ref(request);
+        let transaction = self.fenced(request, operations(requests)?).await?;
+        let result = self.client_for(request).transaction(&transaction).await?;
+        Ok(results(requests, result.results)?[0]["ok"].clone())
+    }
+
     async fn transaction(&self, request: &Request) -> Result<Value, Failure> {
         let mut transaction =
-            Transaction::new().then(operations(&request.then)?).otherwise(operations(&request.r#else)?);
+            self.fenced(request, operations(&request.then)?).await?.otherwise(operations(&request.r#else)?);
         for compare in &request.compare {
             let key = bytes(&compare.key)?;
             transaction = transaction.when([match compare.present {
@@ -146,7 +167,7 @@ fn operations(requests: &[Request]) -> Result<Vec<Operation>, Failure> {
     let mut operations = Vec::new();
     for request in requests {
         let key = bytes(&request.key)?;
-        let operation = match (request.op.as_str(), request.ttl()) {
+        let operation = match (request.op.trim_start_matches("kv_"), request.ttl()) {
             ("get", _) => Operation::get(key),
             ("set", _) => Operation::put(key, put(request)?),
             ("delete", _) => Operation::delete(key),

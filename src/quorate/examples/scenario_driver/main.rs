@@ -7,6 +7,7 @@
 #![expect(clippy::print_stdout, reason = "the replies are the output of this program")]
 
 mod kv;
+mod locks;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -24,7 +25,7 @@ use quorate_client::{
 use quorate_embed::{Builder, NodeError};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::RwLock;
+use tokio::sync::{Notify, RwLock};
 
 /// The timeout of a request to the origin. It is longer than any scenario blocks a load.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -90,6 +91,11 @@ struct Request {
     keys: Vec<String>,
     /// The name of a lock.
     name: String,
+    label: Option<String>,
+    /// The namespace of a lock, if it is not the driver's.
+    namespace: Option<String>,
+    /// The handle of the lock that fences a write.
+    lock: Option<u64>,
     /// The id of the earlier request that has acquired the lock or opened the watch.
     handle: u64,
     value: Value,
@@ -126,7 +132,7 @@ struct Request {
 }
 
 /// The requests that the drivers of Redis clients execute too. Their errors have coarser names.
-const SHARED_OPS: [&str; 10] = [
+const SHARED_OPS: [&str; 11] = [
     "get",
     "get_many",
     "plain_get",
@@ -134,13 +140,14 @@ const SHARED_OPS: [&str; 10] = [
     "invalidate",
     "delete",
     "lock",
+    "lock_holder",
     "lock_set",
     "await_lost",
     "unlock",
 ];
 /// The read requests and operations. Their errors have no outcome, which states whether a write may have
 /// happened.
-const READ_OPS: [&str; 6] = ["get", "kv_get", "kv_scan", "watch", "watch_next", "voters"];
+const READ_OPS: [&str; 7] = ["get", "lock_holder", "kv_get", "kv_scan", "watch", "watch_next", "voters"];
 
 /// An error in the driver's protocol.
 struct Failure {
@@ -244,6 +251,7 @@ struct Driver {
     cache: Cache<Format>,
     origin: Client,
     locks: Mutex<BTreeMap<u64, SharedGuard>>,
+    cancellations: Mutex<BTreeMap<u64, Arc<Notify>>>,
     watches: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Watch>>>>,
 }
 
@@ -276,7 +284,15 @@ impl Driver {
         origin_options.endpoints = vec![config.origin];
         origin_options.max_connections = ORIGIN_CONNECTIONS_MAX;
         let origin = Client::new(origin_options)?.timeout(ORIGIN_TIMEOUT);
-        Ok(Self { options, client, cache, origin, locks: Mutex::default(), watches: Mutex::default() })
+        Ok(Self {
+            options,
+            client,
+            cache,
+            origin,
+            locks: Mutex::default(),
+            cancellations: Mutex::default(),
+            watches: Mutex::default(),
+        })
     }
 
     /// Executes a request, or its copies concurrently. The first error is the result of all copies.
@@ -332,13 +348,8 @@ impl Driver {
                 }
             }
 
-            "lock" => {
-                let wait = Duration::from_millis(request.wait_ms.unwrap_or(10_000));
-                let guard = client.lock(&request.name, ttl.unwrap_or(Duration::from_secs(30)), wait).await?;
-                let fence = guard.fence();
-                self.locks.lock().insert(request.id, Arc::new(RwLock::new(Some(guard))));
-                return Ok(json!(fence));
-            }
+            "lock" => return self.lock(request).await,
+            "lock_holder" => return self.lock_holder(request).await,
             "lock_set" => {
                 let guard = guard.read().await;
                 guard.as_ref().ok_or_else(no_lock)?.put(key, put(request.value.to_string())).await?;
