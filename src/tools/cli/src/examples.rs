@@ -39,6 +39,7 @@ const EXAMPLES: &[Example] = &[
     ("Print changes as JSON lines", "quorate watch -o json"),
     ("Run a job on one machine at a time", "quorate lock nightly -- ./report.sh"),
     ("Skip the job if it is running elsewhere", "quorate lock nightly --wait 0s -- ./report.sh"),
+    ("Run a short cron job on only one of the machines that start it", "quorate lock nightly --hold-at-least 5m -- ./report.sh"),
     ("List the namespaces and their database numbers", "quorate namespace list"),
     ("Create a namespace that Redis clients select as database 1", "quorate namespace set sessions --db 1"),
     ("Set quotas and an eviction policy", "quorate namespace set pages --memory-max 2GiB --keys-max 1000000 --eviction lru"),

@@ -45,6 +45,9 @@ pub const RESERVED_DESCRIPTORS: usize = 1024;
 pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;
 /// How often `quorate lock` checks its command and its lock. It polls because timers do not count a suspend.
 pub const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a process that the command of `quorate lock` has left may take to become a daemon, before it gets
+/// SIGTERM.
+pub const LOCK_DETACH_DELAY: Duration = Duration::from_millis(100);
 /// How long `quorate lock` still tries to release its lock after the TTL has ended.
 pub const LOCK_RELEASE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The shortest TTL of `quorate lock`. A shorter one would leave too little time for a renewal.

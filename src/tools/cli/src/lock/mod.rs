@@ -1,33 +1,34 @@
 //! `quorate lock`: runs a command while this process holds a distributed lock.
 //!
-//! The client's [`LockGuard`] renews the lock. The command runs in a [process group](ProcessGroup) of its
-//! own, which is killed before the lock is released, and at the latest when the lock's TTL ends.
+//! The client's [`LockGuard`] renews the lock. The command and its descendants, the [`Job`], are killed
+//! before the lock is released, and at the latest when the lock's TTL ends.
 
-mod process_group;
+mod channel;
+mod job;
+mod process_table;
+mod process_tree;
 mod signals;
 pub(crate) mod watchdog;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{print_if_terminal, warn};
-use quorate_client::{Client, LockError, LockGuard};
+use quorate_client::{Client, LockError, LockGuard, LockOptions, ProblemType};
 use quorate_config::{ConfigError, units};
-use quorate_runtime::{clock, random};
+use quorate_runtime::clock;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::process_group::ProcessGroup;
+use self::channel::{Order, Report, Start};
+use self::job::Job;
 use self::signals::ForwardedSignals;
 use crate::limits::{LOCK_CHECK_INTERVAL, LOCK_GRACE_DIVISOR, LOCK_RELEASE_DELAY_MAX, LOCK_TTL_MIN};
-
-/// The environment variable in which the command receives the fencing token.
-const FENCE_VARIABLE: &str = "QUORATE_FENCE";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockArgs {
@@ -42,9 +43,33 @@ pub(crate) struct LockArgs {
     /// How long to wait while another owner has the lock, such as 0s or 10m [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     wait: Option<Duration>,
+    /// Keep the lock for this long after its acquisition, even if the command ends earlier. Implies --wait 0s
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    hold_at_least: Option<Duration>,
     /// The command and its arguments. It gets the fencing token in QUORATE_FENCE
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
+}
+
+impl LockArgs {
+    /// Returns how long to wait for the lock.
+    fn wait(&self) -> Result<Duration, Failure> {
+        match (self.hold_at_least, self.wait) {
+            (None, wait) => Ok(wait.unwrap_or(Duration::MAX)),
+            (Some(_), Some(wait)) if !wait.is_zero() => {
+                let detail = format!("--hold-at-least implies --wait 0s, but --wait is {}", as_flag(wait));
+                Err(Failure::usage("Conflicting flags", detail).hint(
+                    "remove --wait, because a machine that waits would run the job again after the hold",
+                ))
+            }
+            (Some(_), _) => Ok(Duration::ZERO),
+        }
+    }
+}
+
+/// Formats a duration as a flag takes it.
+fn as_flag(time: Duration) -> String {
+    units::format_duration(time.as_millis() as u64)
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, ConfigError> {
@@ -61,23 +86,29 @@ pub(crate) async fn run(session: ApiSession, args: LockArgs) -> Result<(), Failu
     let mut signals = ForwardedSignals::new()?;
     let guard = acquire(&client, &args, &mut signals).await?;
 
-    // No process of the command is left when `execute` returns, so the lock can be released.
-    let ended = execute(&args, &guard, &mut signals).await;
+    // No process of the job is left when `execute` returns, so the lock can be released.
+    let report = execute(&args, &guard, &mut signals).await;
     let released = release(guard).await;
 
-    match (ended?, released) {
-        (Ended::LockLost, Some(Err(LockError::Client(refusal)))) => Err(lost(&args, &refusal.to_string())),
-        (Ended::LockLost, _) => Err(lost(&args, "it was deleted, or no renewal succeeded in time")),
-        (Ended::Exited(status), Some(Err(LockError::Lost(_)))) => {
-            Err(lost(&args, &format!("it was gone when the command ended with {status}")))
+    let status = match report? {
+        Report::Exited { status } => ExitStatus::from_raw(status),
+        Report::NotStarted { reason, is_missing } => return Err(not_started(&args, &reason, is_missing)),
+        Report::LockLost if let Some(Err(LockError::Client(refusal))) = &released => {
+            return Err(lost(&args, &refusal.to_string()));
         }
-        (Ended::Exited(status), released) => {
-            if let Some(Err(error)) = released {
-                warn(&format!("the lock {:?} ends after its TTL at the latest: {error}", args.name));
-            }
-            std::process::exit(status.code().or(status.signal().map(status_of_signal)).unwrap_or(1))
+        Report::LockLost => return Err(lost(&args, "it was deleted, or no renewal succeeded in time")),
+    };
+
+    match released {
+        Some(Err(LockError::Lost(_))) => {
+            return Err(lost(&args, &format!("it was gone when the command ended with {status}")));
         }
+        Some(Err(error)) => {
+            warn(&format!("the lock {:?} ends after its TTL at the latest: {error}", args.name))
+        }
+        Some(Ok(())) | None => {}
     }
+    std::process::exit(status.code().or(status.signal().map(status_of_signal)).unwrap_or(1))
 }
 
 /// Releases the lock. Returns `None` if the cluster has not responded soon after the end of the TTL, when the
@@ -98,6 +129,36 @@ fn lost(args: &LockArgs, reason: &str) -> Failure {
         .hint("check whether the command has completed its work; a longer --ttl tolerates longer outages")
 }
 
+fn not_started(args: &LockArgs, reason: &str, is_missing: bool) -> Failure {
+    let exit = if is_missing { Exit::CommandNotFound } else { Exit::CannotExecute };
+    Failure::new(exit, "Command not started", format!("cannot execute {:?}: {reason}", args.command[0]))
+        .hint("check its path and its permissions; for shell syntax, use `-- sh -c '...'`")
+}
+
+fn not_acquired(args: &LockArgs, error: LockError) -> Failure {
+    let LockError::Client(error) = error else {
+        let detail = format!("another owner has the lock {:?}, or is waiting for it", args.name);
+        let failure = Failure::new(Exit::Conflict, "Lock not acquired", detail);
+
+        // With a hold, this is the expected result on all machines but one.
+        return if args.hold_at_least.is_some() {
+            failure
+        } else {
+            failure.hint("try again later, or raise --wait")
+        };
+    };
+
+    match args.hold_at_least {
+        Some(hold) if hold > args.ttl && error.problem_type() == Some(ProblemType::InvalidValue) => {
+            write_failed(error).hint(format!(
+                "--hold-at-least {} is requested as the lock's TTL, so the limit applies to it",
+                as_flag(hold)
+            ))
+        }
+        _ => write_failed(error),
+    }
+}
+
 /// Acquires the lock. The first attempt does not wait, so that a wrong endpoint is reported at once. The wait
 /// that follows it continues during an outage of the cluster.
 async fn acquire(
@@ -105,20 +166,18 @@ async fn acquire(
     args: &LockArgs,
     signals: &mut ForwardedSignals,
 ) -> Result<LockGuard, Failure> {
-    let wait = args.wait.unwrap_or(Duration::MAX);
+    let wait = args.wait()?;
     let mut result = acquire_or_exit(client, args, Duration::ZERO, signals).await;
     if matches!(result, Err(LockError::Timeout { .. })) && !wait.is_zero() {
         print_if_terminal(&format!("Waiting for the lock {:?}.\n", args.name));
         result = acquire_or_exit(client, args, wait, signals).await;
     }
 
-    result.map_err(|error| match error {
-        LockError::Client(error) => write_failed(error),
-        _ => {
-            let detail = format!("another owner has the lock {:?}, or is waiting for it", args.name);
-            Failure::new(Exit::Conflict, "Lock not acquired", detail).hint("try again later, or raise --wait")
-        }
-    })
+    // An acquisition with an unknown outcome is being released.
+    if result.is_err() {
+        client.close().await;
+    }
+    result.map_err(|error| not_acquired(args, error))
 }
 
 /// Waits for the lock. A signal ends this process instead.
@@ -128,26 +187,16 @@ async fn acquire_or_exit(
     wait: Duration,
     signals: &mut ForwardedSignals,
 ) -> Result<LockGuard, LockError> {
-    let owner = format!("{:032x}", random::bits128());
+    let options = LockOptions::new(args.ttl, wait).hold_at_least(args.hold_at_least.unwrap_or_default());
     let signal = tokio::select! {
         biased;
         signal = signals.next() => signal,
-        result = client.lock_as(&args.name, &owner, args.ttl, wait) => return result,
+        result = client.lock_with(&args.name, &options) => return result,
     };
 
-    // The cancelled request may have acquired the lock. If this release fails, the lock expires instead.
-    tokio::select! {
-        _ = client.release_owner(&args.name, &owner) => {}
-        _ = signals.next() => {}
-    }
+    // The cancelled request may have acquired the lock. If its release fails, the lock expires instead.
+    client.close().await;
     std::process::exit(status_of_signal(signal.as_raw()))
-}
-
-/// How the command has ended.
-enum Ended {
-    Exited(ExitStatus),
-    /// The command was stopped, or not started, because the lock could not be renewed.
-    LockLost,
 }
 
 /// The end of the lock's TTL on the boot clock, which continues during a suspend, unlike the guard's clock.
@@ -186,68 +235,44 @@ impl Expiry {
     }
 }
 
-/// Runs the command. Its process group is killed when this function returns, also with an error.
-async fn execute(
-    args: &LockArgs,
-    guard: &LockGuard,
-    signals: &mut ForwardedSignals,
-) -> Result<Ended, Failure> {
+/// Runs the job. It is killed when this function returns, also with an error.
+async fn execute(args: &LockArgs, guard: &LockGuard, signals: &mut ForwardedSignals) -> io::Result<Report> {
     let grace = args.ttl / LOCK_GRACE_DIVISOR;
     let mut expiry = Expiry::new(guard);
-    let mut group = ProcessGroup::new(expiry.boot_ns)?;
     if expiry.remaining() <= grace {
-        return Ok(Ended::LockLost);
-    }
-    let mut child = spawn(args, guard, &group)?;
-
-    let ended = loop {
-        // The watchdog may have killed the command while this process was paused. Read the status before the
-        // clock, and ignore a renewal that is noticed too late, so that this is reported as a lost lock.
-        let status = child.try_wait()?;
-        if !expiry.remaining().is_zero() && status.is_none() && expiry.extend(guard) {
-            group.set_deadline(expiry.boot_ns)?;
-        }
-        match status {
-            Some(status) if !expiry.remaining().is_zero() => break Ended::Exited(status),
-            _ if guard.is_lost() || expiry.remaining() <= grace => break Ended::LockLost,
-            _ => forward_signal(signals, &mut group).await,
-        }
-    };
-
-    // The command's children must not run without the lock either. The deadline no longer moves, so they
-    // have until the end of the TTL.
-    group.terminate();
-    while !expiry.remaining().is_zero() && (child.try_wait()?.is_none() || group.has_processes()) {
-        forward_signal(signals, &mut group).await;
+        return Ok(Report::LockLost);
     }
 
-    // Dropping the group does not reach a command that has moved to another group or session.
-    let _ = child.kill();
-    Ok(ended)
-}
-
-/// Waits for at most one check interval, and forwards a signal if one arrives meanwhile.
-async fn forward_signal(signals: &mut ForwardedSignals, group: &mut ProcessGroup) {
-    tokio::select! {
-        signal = signals.next() => group.signal(signal),
-        () = sleep(LOCK_CHECK_INTERVAL) => {}
-    }
-}
-
-fn spawn(args: &LockArgs, guard: &LockGuard, group: &ProcessGroup) -> Result<Child, Failure> {
     let (program, arguments) = args.command.split_first().expect("clap requires a command");
-    let mut command = Command::new(program);
-    command.args(arguments).env(FENCE_VARIABLE, guard.fence().to_string());
+    let start =
+        Start { program: program.clone(), arguments: arguments.to_vec(), deadline_ns: expiry.boot_ns };
+    let mut job = Job::start(&start, guard.fence())
+        .map_err(|error| io::Error::other(format!("cannot start the watchdog: {error}")))?;
 
-    // The command is not in the terminal's foreground group, so a read would stop it while it has the lock.
-    if io::stdin().is_terminal() {
-        command.stdin(Stdio::null());
+    let mut is_terminating = false;
+    loop {
+        tokio::select! {
+            biased;
+            report = job.report() => return report,
+            signal = signals.next() => job.send(&Order::Forward { signal: signal.as_raw() }),
+            () = sleep(LOCK_CHECK_INTERVAL) => {}
+        }
+
+        // The watchdog may have killed the job while this process was paused, so a renewal that is noticed
+        // too late does not count.
+        if expiry.remaining().is_zero() {
+            return Ok(Report::LockLost);
+        }
+        if is_terminating {
+            continue;
+        }
+
+        if expiry.extend(guard) {
+            job.send(&Order::Extend { deadline_ns: expiry.boot_ns });
+        }
+        if guard.is_lost() || expiry.remaining() <= grace {
+            job.send(&Order::Terminate);
+            is_terminating = true;
+        }
     }
-
-    group.spawn(&mut command).map_err(|error| {
-        let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let exit = if is_missing { Exit::CommandNotFound } else { Exit::CannotExecute };
-        Failure::new(exit, "Command not started", format!("cannot execute {program:?}: {error}"))
-            .hint("check its path and its permissions; for shell syntax, use `-- sh -c '...'`")
-    })
 }
