@@ -175,7 +175,7 @@ impl Locks<'_> {
         lock_queues::cancel(&self.node.inner.requests.router, key, owner, deadline).await;
     }
 
-    /// Prepares a request without an idempotency key to wait in its lock's queue, after an attempt has failed.
+    /// Prepares a request without an idempotency key to wait in its lock's queue, after a failed attempt.
     pub fn queued_request(&self, acquire: &AcquireLock) -> QueuedRequest {
         QueuedRequest::new(&self.node.inner.requests.router, acquire, None)
     }
