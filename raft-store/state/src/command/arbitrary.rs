@@ -251,10 +251,10 @@ fn copied_key() -> impl Strategy<Value = CopiedKey> {
             modified_ms: GroupTime::from_ms(modified_ms),
         }
     });
-    (key(), option::of(entry), any::<bool>()).prop_map(|(key, entry, is_lock)| CopiedKey {
+    (key(), option::of(entry), any::<bool>()).prop_map(|(key, entry, is_probable_lock)| CopiedKey {
         key,
         entry,
-        is_lock,
+        is_probable_lock,
     })
 }
 

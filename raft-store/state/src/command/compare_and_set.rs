@@ -80,10 +80,10 @@ impl ReplicatedCommand for CompareAndSet {
         let current = map.admit_string(at, self.set.condition)?;
         self.only.check(current)?;
 
-        // The stamp is the entry's version and times. Its `is_lock` marks a probable distributed lock, a
-        // key written with `NX` and an expiry time, and is passed on to the write.
+        // The stamp is the entry's version and times. Its `is_probable_lock` marks a probable distributed
+        // lock, a key written with `NX` and an expiry time, and is passed on to the write.
         let stamp = current.map(|found| found.record.stamp);
-        self.set.write(at, stamp, stamp.is_some_and(|stamp| stamp.is_lock), map)
+        self.set.write(at, stamp, stamp.is_some_and(|stamp| stamp.is_probable_lock), map)
     }
 }
 
@@ -191,14 +191,14 @@ mod tests {
     /// eviction.
     #[test]
     fn renewed_lock_is_still_a_lock() {
-        for (condition, is_lock) in [(Condition::Absent, true), (Condition::None, false)] {
+        for (condition, is_probable_lock) in [(Condition::Absent, true), (Condition::None, false)] {
             let mut map = TtlMap::owning_all();
             apply(&mut map, Command::Set(set("owner", condition)));
             let renew = CompareAndSet { only: equals("owner"), set: set("owner", Condition::None).into() };
             assert!(matches!(apply(&mut map, Command::CompareAndSet(renew)), Reply::Written(_)));
             let key = name();
             let found = map.admit(KeyLocation::of(&key), Condition::None).unwrap().unwrap();
-            assert_eq!(found.record.stamp.is_lock, is_lock);
+            assert_eq!(found.record.stamp.is_probable_lock, is_probable_lock);
         }
     }
 }

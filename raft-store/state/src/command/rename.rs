@@ -58,7 +58,7 @@ impl ReplicatedCommand for Rename {
             created: !replaced,
             created_ms: entry.created_ms,
             modified_ms: map.time_ms(),
-            is_lock: false,
+            is_probable_lock: false,
         };
         let written = map.write(to, change)?;
         map.keyspace.delete(from);

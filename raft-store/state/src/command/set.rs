@@ -42,7 +42,7 @@ impl Set {
 
         // Clients take locks with `SET NX` and a TTL, so such a key is marked as a probable lock, which is
         // evicted last.
-        Change { is_lock: self.condition == Condition::Absent, ..change }
+        Change { is_probable_lock: self.condition == Condition::Absent, ..change }
     }
 
     /// Writes the value. The caller has already checked with `TtlMap::admit` that the command may write the
@@ -61,7 +61,7 @@ impl Set {
         let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
         let expiry_time = map.keyspace.expiry_time(at, expiry, current);
         let mut change = self.change(current, expiry_time, map.time_ms());
-        change.is_lock |= keeps_lock;
+        change.is_probable_lock |= keeps_lock;
 
         // Usually the command itself contains the value.
         let Some(id) = self.content.staged_id() else {

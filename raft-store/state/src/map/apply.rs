@@ -38,7 +38,7 @@ pub(crate) struct Change<'a> {
     pub(crate) created_ms: GroupTime,
     pub(crate) modified_ms: GroupTime,
     /// Whether the entry is probably a client's distributed lock. Ignored unless it has an expiry time.
-    pub(crate) is_lock: bool,
+    pub(crate) is_probable_lock: bool,
 }
 
 impl<'a> Change<'a> {
@@ -53,7 +53,15 @@ impl<'a> Change<'a> {
     ) -> Self {
         let created = current.is_none();
         let created_ms = current.map_or(now_ms, |stamp| stamp.created_ms);
-        Self { content, value, expiry_time, created, created_ms, modified_ms: now_ms, is_lock: false }
+        Self {
+            content,
+            value,
+            expiry_time,
+            created,
+            created_ms,
+            modified_ms: now_ms,
+            is_probable_lock: false,
+        }
     }
 }
 
@@ -210,7 +218,8 @@ impl TtlMap {
     /// called `admit`. The numbered invariants are in `docs/design/invariants.md`, and `mutant!` marks a
     /// seeded bug that only tests switch on.
     pub(crate) fn write(&mut self, at: KeyLocation<'_>, change: Change<'_>) -> Result<Written, Rejection> {
-        let Change { content, value, expiry_time, created, created_ms, modified_ms, is_lock } = change;
+        let Change { content, value, expiry_time, created, created_ms, modified_ms, is_probable_lock } =
+            change;
         debug_assert!(
             used_slots(self.keyspace.owned(), &self.txns, &self.incoming).contains(at.slot)
                 || mutant!(ServeUnownedSlot),
@@ -230,12 +239,12 @@ impl TtlMap {
 
         let expiry_time = self.keyspace.cap_expiry_time(at, value.as_bytes(), expiry_time);
         let version = self.keyspace.next_version();
-        let is_lock = is_lock && expiry_time.is_some();
+        let is_probable_lock = is_probable_lock && expiry_time.is_some();
         if created {
             self.events.emit(at.key, EventClass::New, "new");
         }
 
-        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
+        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_probable_lock };
         self.keyspace.install(at, KeyWrite::Put { stamp: &stamp, content, value, created });
         Ok(Written { version, created, expiry_time, value: None, len: len as u64 })
     }
@@ -262,10 +271,11 @@ impl TtlMap {
         let Entry { created_ms, modified_ms, .. } = current;
         let content = &current.content;
         let value = RecordValue::Owned(current.value);
-        let is_lock = self.view().visible(at).is_some_and(|found| found.record.stamp.is_lock);
+        let is_probable_lock =
+            self.view().visible(at).is_some_and(|found| found.record.stamp.is_probable_lock);
         self.write(
             at,
-            Change { content, value, expiry_time, created: false, created_ms, modified_ms, is_lock },
+            Change { content, value, expiry_time, created: false, created_ms, modified_ms, is_probable_lock },
         )
     }
 

@@ -31,7 +31,7 @@ pub struct EvictionCandidate {
     pub expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
-    pub is_lock: bool,
+    pub is_probable_lock: bool,
     /// The group time when the value last changed, ms.
     pub modified_ms: GroupTime,
 }
@@ -202,7 +202,7 @@ fn candidate(slot: Slot, record: &Record<'_>) -> EvictionCandidate {
         namespace: record.key.namespace,
         bytes: super::usage::entry_cost(record),
         expiry_time: record.stamp.expiry_time,
-        is_lock: record.stamp.is_lock,
+        is_probable_lock: record.stamp.is_probable_lock,
         modified_ms: record.stamp.modified_ms,
     }
 }
@@ -272,10 +272,13 @@ mod tests {
         map.apply(&packed(1, 0, &keys.iter().map(lock).collect::<Vec<_>>())).unwrap();
         let from = Position::start_of(9_000);
         let found: Vec<_> = map.view().eviction_candidates(from, Some(1)).collect();
-        assert!(found.len() == 25 && found.iter().all(|one| one.namespace == 1 && one.is_lock));
+        assert!(found.len() == 25 && found.iter().all(|one| one.namespace == 1 && one.is_probable_lock));
         assert!(found[0].victim.position >= from && found[24].victim.position < from);
         let again = set(&keys[1], Expiry::AfterMs(50), Condition::None);
         map.apply(&packed(2, 0, &[again])).unwrap();
-        assert_eq!(map.view().eviction_candidates(from, Some(1)).filter(|one| one.is_lock).count(), 24);
+        assert_eq!(
+            map.view().eviction_candidates(from, Some(1)).filter(|one| one.is_probable_lock).count(),
+            24
+        );
     }
 }

@@ -71,7 +71,7 @@ impl TtlMap {
         exists: bool,
     ) -> bool {
         if let Some(entry) = &copied.entry
-            && let Some(stamp) = self.stamp_imported(at, entry, copied.is_lock)
+            && let Some(stamp) = self.stamp_imported(at, entry, copied.is_probable_lock)
         {
             // As after any write, a client that is fetching the key from the cache's origin may no longer
             // store it.
@@ -96,7 +96,12 @@ impl TtlMap {
     }
 
     /// Assigns an entry its version and converts its times to group time. Returns `None` if it has expired.
-    fn stamp_imported(&mut self, at: KeyLocation<'_>, entry: &Entry, is_lock: bool) -> Option<Stamp> {
+    fn stamp_imported(
+        &mut self,
+        at: KeyLocation<'_>,
+        entry: &Entry,
+        is_probable_lock: bool,
+    ) -> Option<Stamp> {
         let now_ms = self.keyspace.time_ms();
         let ahead_ms = self.keyspace.wall_ms().offset_from(now_ms).wrapping_neg();
         let to_group_time = |time_ms: GroupTime| time_ms.shifted(ahead_ms);
@@ -108,7 +113,13 @@ impl TtlMap {
         let expiry_time = self.keyspace.cap_expiry_time(at, &entry.value, expiry_time);
         let modified_ms = to_group_time(entry.modified_ms).min(now_ms);
         let created_ms = to_group_time(entry.created_ms).min(modified_ms);
-        let is_lock = is_lock && expiry_time.is_some();
-        Some(Stamp { version: self.keyspace.next_version(), expiry_time, created_ms, modified_ms, is_lock })
+        let is_probable_lock = is_probable_lock && expiry_time.is_some();
+        Some(Stamp {
+            version: self.keyspace.next_version(),
+            expiry_time,
+            created_ms,
+            modified_ms,
+            is_probable_lock,
+        })
     }
 }

@@ -327,7 +327,7 @@ impl Keyspace {
             expiry_time: Some(now_ms.plus_ms(ttl_ms).min(EXPIRY_TIME_MS_MAX)),
             created_ms: now_ms,
             modified_ms: now_ms,
-            is_lock: false,
+            is_probable_lock: false,
         };
         self.put(at, &stamp, &Content::Octets, RecordValue::Borrowed(record), true);
     }
@@ -366,8 +366,8 @@ impl Keyspace {
     }
 
     /// Returns whether a key is stored as a client's distributed lock, even if it has expired.
-    pub(super) fn is_lock(&self, at: KeyLocation<'_>) -> bool {
-        self.find(at).is_some_and(|found| found.record.stamp.is_lock)
+    pub(super) fn is_probable_lock(&self, at: KeyLocation<'_>) -> bool {
+        self.find(at).is_some_and(|found| found.record.stamp.is_probable_lock)
     }
 
     /// Returns the highest version that the absent key `at` may have had. The key may be expired but not yet
@@ -503,9 +503,9 @@ impl Keyspace {
     }
 
     /// Copies an entry to a scratch keyspace, with its version and times.
-    pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool) {
+    pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_probable_lock: bool) {
         let Entry { value, content, version, expiry_time, created_ms, modified_ms, .. } = entry;
-        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
+        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_probable_lock };
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
@@ -844,7 +844,7 @@ pub(super) fn store(
         hash,
         key,
         expiry_time: stamp.expiry_time,
-        is_lock: stamp.is_lock,
+        is_probable_lock: stamp.is_probable_lock,
         record,
         large: value.into_large(),
     };

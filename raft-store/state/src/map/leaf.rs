@@ -42,7 +42,7 @@ pub(crate) struct NewEntry<'a> {
     pub(crate) key: KeyRef<'a>,
     pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock.
-    pub(crate) is_lock: bool,
+    pub(crate) is_probable_lock: bool,
     /// The record as it is stored in a page.
     pub(crate) record: &'a [u8],
     pub(crate) large: Option<LargeValue>,
@@ -63,7 +63,7 @@ pub(crate) struct EntrySummary {
     pub(crate) field_expiry_time: Option<GroupTime>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
-    pub(crate) is_lock: bool,
+    pub(crate) is_probable_lock: bool,
 }
 
 impl NewEntry<'_> {
@@ -73,7 +73,7 @@ impl NewEntry<'_> {
             expiry_time: self.expiry_time,
             field_expiry_time: field_expiry_time_of(self.record),
             bytes,
-            is_lock: self.is_lock,
+            is_probable_lock: self.is_probable_lock,
         }
     }
 }

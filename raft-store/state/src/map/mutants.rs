@@ -48,7 +48,7 @@ impl FrozenMap {
         for (slot, table) in self.slots.tables() {
             for found in table.iter() {
                 let record = found.record;
-                let stamp = Stamp { expiry_time: None, is_lock: false, ..record.stamp };
+                let stamp = Stamp { expiry_time: None, is_probable_lock: false, ..record.stamp };
                 let mut head = Vec::new();
                 put_head(&mut head, &stamp, record.key, &found.content(), record.value_len);
                 let mut value = Vec::new();

@@ -53,7 +53,7 @@ const CONTENT_BITS: u8 = 0b0011;
 const HAS_EXPIRY_TIME: u8 = 0b0100;
 const WAS_MODIFIED: u8 = 0b1000;
 const HAS_NAMESPACE: u8 = 0b1_0000;
-const IS_LOCK: u8 = 0b10_0000;
+const IS_PROBABLE_LOCK: u8 = 0b10_0000;
 const IS_COMPRESSED: u8 = 0b100_0000;
 const IS_COLLECTION: u8 = 0b1000_0000;
 /// A collection has no content type, so one of the two content bits is reused to say that it has field
@@ -71,7 +71,7 @@ pub(crate) struct Stamp {
     pub(crate) modified_ms: GroupTime,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
-    pub(crate) is_lock: bool,
+    pub(crate) is_probable_lock: bool,
 }
 
 impl Stamp {
@@ -121,7 +121,7 @@ pub(crate) fn put_head(
         (stamp.expiry_time.is_some(), HAS_EXPIRY_TIME),
         (modified > 0, WAS_MODIFIED),
         (key.namespace != 0, HAS_NAMESPACE),
-        (stamp.is_lock, IS_LOCK),
+        (stamp.is_probable_lock, IS_PROBABLE_LOCK),
         (matches!(content, Content::Compressed(_)), IS_COMPRESSED),
         (matches!(content, Content::Collection(_)), IS_COLLECTION),
     ];
@@ -443,8 +443,8 @@ impl<'a> Input<'a> {
         if expiry_time > Some(EXPIRY_TIME_MS_MAX.as_ms()) {
             return Err(DecodeError::Invalid("expiry time"));
         }
-        let is_lock = flags & IS_LOCK != 0;
-        if is_lock && expiry_time.is_none() {
+        let is_probable_lock = flags & IS_PROBABLE_LOCK != 0;
+        if is_probable_lock && expiry_time.is_none() {
             return Err(DecodeError::Invalid("lock"));
         }
         Ok(Stamp {
@@ -452,7 +452,7 @@ impl<'a> Input<'a> {
             expiry_time: expiry_time.map(GroupTime::from_ms),
             created_ms: GroupTime::from_ms(created_ms),
             modified_ms: GroupTime::from_ms(modified_ms),
-            is_lock,
+            is_probable_lock,
         })
     }
 

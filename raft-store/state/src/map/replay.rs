@@ -197,7 +197,7 @@ fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec
             let expiry_time = set.expiry.expiry_time(now_ms, current.and_then(|stamp| stamp.expiry_time));
             let change = set.change(current, expiry_time, now_ms);
             let Change { content, value, created_ms, modified_ms, .. } = change;
-            let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock: false };
+            let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_probable_lock: false };
             let old = store(&mut slots, &mut record, at, &stamp, content, value);
             let before = old.and_then(|old| old.expiry_time);
             if before != expiry_time {

@@ -27,7 +27,7 @@ pub struct Usage {
     /// The total size of the entries in bytes, by the map's own accounting.
     pub bytes: u64,
     /// The bytes used by entries that are probably distributed locks.
-    pub lock_bytes: u64,
+    pub probable_lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
     /// The bytes used by those entries.
@@ -37,11 +37,18 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn one(EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
+    fn one(EntrySummary { expiry_time, bytes, is_probable_lock, .. }: EntrySummary) -> Self {
         let expiry_time_sum_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()));
-        let lock_bytes = if is_lock { bytes } else { 0 };
+        let probable_lock_bytes = if is_probable_lock { bytes } else { 0 };
         let expiring = u64::from(expiry_time.is_some());
-        Self { keys: 1, bytes, lock_bytes, expiring, expiring_bytes: expiring * bytes, expiry_time_sum_ms }
+        Self {
+            keys: 1,
+            bytes,
+            probable_lock_bytes,
+            expiring,
+            expiring_bytes: expiring * bytes,
+            expiry_time_sum_ms,
+        }
     }
 }
 
@@ -52,7 +59,7 @@ impl Add for Usage {
         Self {
             keys: self.keys + other.keys,
             bytes: self.bytes + other.bytes,
-            lock_bytes: self.lock_bytes + other.lock_bytes,
+            probable_lock_bytes: self.probable_lock_bytes + other.probable_lock_bytes,
             expiring: self.expiring + other.expiring,
             expiring_bytes: self.expiring_bytes + other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms + other.expiry_time_sum_ms,
@@ -67,7 +74,7 @@ impl Sub for Usage {
         Self {
             keys: self.keys - other.keys,
             bytes: self.bytes - other.bytes,
-            lock_bytes: self.lock_bytes - other.lock_bytes,
+            probable_lock_bytes: self.probable_lock_bytes - other.probable_lock_bytes,
             expiring: self.expiring - other.expiring,
             expiring_bytes: self.expiring_bytes - other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms - other.expiry_time_sum_ms,
@@ -218,7 +225,7 @@ pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
         expiry_time: record.stamp.expiry_time,
         field_expiry_time: record.field_expiry_time,
         bytes: entry_cost(record),
-        is_lock: record.stamp.is_lock,
+        is_probable_lock: record.stamp.is_probable_lock,
     }
 }
 
@@ -236,7 +243,7 @@ mod tests {
                     expiry_time: expiry_time.map(GroupTime::from_ms),
                     field_expiry_time: None,
                     bytes: 10,
-                    is_lock: namespace == 7,
+                    is_probable_lock: namespace == 7,
                 },
             )
         });
@@ -244,10 +251,10 @@ mod tests {
         for (namespace, size) in entries {
             usage.add(namespace, size);
         }
-        let count = |keys, lock_bytes, expiring, expiry_time_sum_ms| Usage {
+        let count = |keys, probable_lock_bytes, expiring, expiry_time_sum_ms| Usage {
             keys,
             bytes: 10 * keys,
-            lock_bytes,
+            probable_lock_bytes,
             expiring,
             expiring_bytes: 10 * expiring,
             expiry_time_sum_ms,

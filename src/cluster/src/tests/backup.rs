@@ -80,7 +80,7 @@ async fn imported_value_is_invisible_until_its_last_chunk() {
         created_ms: GroupTime::ZERO,
         modified_ms: GroupTime::ZERO,
     };
-    let key = CopiedKey { key: Key::new(0, b"large").unwrap(), entry: Some(entry), is_lock: false };
+    let key = CopiedKey { key: Key::new(0, b"large").unwrap(), entry: Some(entry), is_probable_lock: false };
     let chunks: Vec<ImportChunk> = ImportChunk::split(TxnId(1), key, 100).collect();
     let import = |chunk: ImportChunk| single.node.import_chunk(chunk, false, within(LONG));
     let (last, others) = chunks.split_last().unwrap();

@@ -25,8 +25,8 @@ pub struct FullQuota {
 
 /// Returns whether the clients' distributed locks (keys that were set with `NX` and a TTL) among these keys
 /// are exempt from eviction. They are, unless they use too much of the memory.
-pub(super) fn exempts_locks(usage: &Usage) -> bool {
-    usage.lock_bytes <= usage.bytes / LOCK_EXEMPTION_DIVISOR
+pub(super) fn exempts_probable_locks(usage: &Usage) -> bool {
+    usage.probable_lock_bytes <= usage.bytes / LOCK_EXEMPTION_DIVISOR
 }
 
 /// Returns the usage of one namespace, or of all.
@@ -38,7 +38,7 @@ pub(super) fn usage(map: &TtlMap, namespace: Option<NamespaceId>) -> Usage {
 impl GroupQuotas {
     /// Counts the keys that may be evicted, in one namespace or in all.
     pub(super) fn evictable(&self, map: &TtlMap, namespace: Option<NamespaceId>) -> Evictable {
-        let exempts_locks = exempts_locks(&usage(map, namespace));
+        let exempts_probable_locks = exempts_probable_locks(&usage(map, namespace));
 
         let mut total = Evictable::default();
         for (id, own) in map.keyspace().usage_by_namespace() {
@@ -53,7 +53,8 @@ impl GroupQuotas {
                 (own.expiring, own.expiring_bytes)
             };
             total.keys += keys;
-            total.bytes += bytes.saturating_sub(if exempts_locks { own.lock_bytes } else { 0 });
+            total.bytes +=
+                bytes.saturating_sub(if exempts_probable_locks { own.probable_lock_bytes } else { 0 });
         }
         total
     }

@@ -88,7 +88,7 @@ impl NamespaceReads {
         let is_old = one.modified_ms.max(self.since_ms).plus_ms(self.idle_ms) <= now_ms;
         // A client's distributed lock (a key that was set with `NX` and a TTL) never counts as idle: it is
         // never read, but its owner still relies on it.
-        is_old && !one.is_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
+        is_old && !one.is_probable_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
             namespace: 0,
             bytes: 1,
             expiry_time: None,
-            is_lock: false,
+            is_probable_lock: false,
             modified_ms,
         };
         let read = Position::within(1, 1);

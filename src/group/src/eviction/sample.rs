@@ -9,7 +9,7 @@ use quorate_primitives::slot::SLOTS;
 use quorate_runtime::random;
 use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 
-use super::evictable::{exempts_locks, usage};
+use super::evictable::{exempts_probable_locks, usage};
 use super::policy::{EvictionContext, PolicySample, unused_for};
 use super::{Excess, GroupQuotas};
 use crate::limits::{
@@ -26,13 +26,13 @@ pub(super) fn evictable(
     size: usize,
 ) -> Vec<EvictionCandidate> {
     let all = usage(map, namespace);
-    let exempts_locks = exempts_locks(&all);
+    let exempts_probable_locks = exempts_probable_locks(&all);
 
     let mut policies = Policies::of(quotas);
     let mut is_evictable = |one: &EvictionCandidate| {
         namespace.is_none_or(|namespace| namespace == one.namespace)
             && policies.get(one.namespace).can_evict(one.expiry_time.is_some())
-            && !(exempts_locks && one.is_lock)
+            && !(exempts_probable_locks && one.is_probable_lock)
     };
     let mut found = sample(map, namespace, size);
     found.retain(&mut is_evictable);

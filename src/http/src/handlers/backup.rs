@@ -316,7 +316,7 @@ mod tests {
             let mut body = Vec::new();
             put_copied_keys(
                 &mut body,
-                &[CopiedKey { key: Key::new(0, b"k").unwrap(), entry: Some(entry), is_lock: false }],
+                &[CopiedKey { key: Key::new(0, b"k").unwrap(), entry: Some(entry), is_probable_lock: false }],
             );
             assert_eq!(read_keys(Decoder::new(body.into())).is_ok(), is_read);
         }

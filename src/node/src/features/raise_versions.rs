@@ -85,7 +85,7 @@ impl Requests {
             let key = Key::new(namespace, &name.to_be_bytes()).map_err(Error::internal)?;
             if let Some(group) = metadata.group_of(key.slot()).filter(|group| groups.remove(group)) {
                 let entry = Some(expired(self.raised_version(group, above)));
-                keys.push(CopiedKey { key, entry, is_lock: false });
+                keys.push(CopiedKey { key, entry, is_probable_lock: false });
             }
             if groups.is_empty() {
                 break;

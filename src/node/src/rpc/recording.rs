@@ -151,7 +151,7 @@ fn read_responses(recording: &mut Recording) {
     let page =
         KeyPage { found, next: Some(Position::within(1, 5)), expiry_time: Some(GroupTime::from_ms(6)) };
     let usage = json!({"7": {
-        "keys": 1, "bytes": 2, "lock_bytes": 3, "expiring": 4, "expiring_bytes": 5, "expiry_time_sum_ms": 6
+        "keys": 1, "bytes": 2, "probable_lock_bytes": 3, "expiring": 4, "expiring_bytes": 5, "expiry_time_sum_ms": 6
     }});
     let changes = json!({
         "changes": [{

@@ -129,10 +129,10 @@ fn response() -> impl Strategy<Value = GroupResponse> {
             QueryOutput::Page(KeyPage { found, next, expiry_time: expiry_time.map(GroupTime::from_ms) })
         });
     let count = any::<([u64; 5], u128)>().prop_map(
-        |([keys, bytes, lock_bytes, expiring, expiring_bytes], expiry_time_sum_ms)| Usage {
+        |([keys, bytes, probable_lock_bytes, expiring, expiring_bytes], expiry_time_sum_ms)| Usage {
             keys,
             bytes,
-            lock_bytes,
+            probable_lock_bytes,
             expiring,
             expiring_bytes,
             expiry_time_sum_ms,

@@ -24,7 +24,7 @@ fn unfinished_chunk(id: u128) -> Vec<u8> {
         created_ms: GroupTime::ZERO,
         modified_ms: GroupTime::ZERO,
     };
-    let key = CopiedKey { key: Key::new(1, b"k").unwrap(), entry: Some(entry), is_lock: false };
+    let key = CopiedKey { key: Key::new(1, b"k").unwrap(), entry: Some(entry), is_probable_lock: false };
     let chunk = ImportChunk::split(TxnId(id), key, 256 << 10).next().unwrap();
     ImportChunk { stored_bytes: 1, ..chunk }.encode()
 }

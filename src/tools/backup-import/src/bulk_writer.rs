@@ -412,7 +412,7 @@ mod tests {
         let key = |number: u32| CopiedKey {
             key: Key::new(0, &number.to_be_bytes()).unwrap(),
             entry: None,
-            is_lock: false,
+            is_probable_lock: false,
         };
         let (mut keys, mut waiting): (Vec<_>, _) = ((0..25).map(key).collect(), BufferedKeys::default());
         for key in &keys {

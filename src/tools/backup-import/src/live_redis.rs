@@ -273,7 +273,10 @@ impl RunningImport<'_, '_> {
     async fn delete(&mut self, namespace: &str, key: &[u8]) -> Result<(), Failure> {
         // A key with an invalid name was never imported, so there is nothing to delete.
         let Ok(key) = Key::new(DEFAULT_NAMESPACE, key) else { return Ok(()) };
-        self.importer.sender.put_as(namespace, CopiedKey { key, entry: None, is_lock: false }, true).await
+        self.importer
+            .sender
+            .put_as(namespace, CopiedKey { key, entry: None, is_probable_lock: false }, true)
+            .await
     }
 
     /// Imports every write that the Redis has executed so far. Returns the number of changed keys.

@@ -81,7 +81,7 @@ pub(crate) fn entry(
     let expiry_time = expiry_time.map(UnixTime::as_group_time);
     let entry =
         Entry { value, len, content, version: 0, expiry_time, created_ms: now_ms, modified_ms: now_ms };
-    Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
+    Ok(CopiedKey { key, entry: Some(entry), is_probable_lock: false })
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ fn copied(name: &str, value: Value) -> CopiedKey {
         modified_ms: GroupTime::ZERO,
     };
     let key = Key::new(0, name.as_bytes()).unwrap();
-    CopiedKey { key, entry: Some(value.into_entry(&empty)), is_lock: false }
+    CopiedKey { key, entry: Some(value.into_entry(&empty)), is_probable_lock: false }
 }
 
 fn large_keys() -> Vec<CopiedKey> {

@@ -167,7 +167,7 @@ fn accepted(map: &TtlMap, step: &Step) -> Option<Command> {
         Step::Import(name, mutations) => {
             let entry = Some(entry_of(map, &key(name))?);
             let mut bytes = Vec::new();
-            put_copied(&mut bytes, &CopiedKey { key: key(name), entry, is_lock: false });
+            put_copied(&mut bytes, &CopiedKey { key: key(name), entry, is_probable_lock: false });
             mutate(&mut bytes, mutations);
             let imported = copied(&mut Decoder::new(bytes.into())).ok()?;
             imported.entry.as_ref()?.validate().ok()?;
@@ -230,7 +230,7 @@ fn a_backup_is_restored_after_an_import_of_the_largest_version() {
     let mut map = TtlMap::owning_all();
     apply(&mut map, set("k", Content::Octets));
     let entry = entry_of(&map, &key("k")).map(|entry| Entry { version: RAISED_VERSION_MAX, ..entry });
-    let keys = vec![CopiedKey { key: key("k"), entry, is_lock: false }];
+    let keys = vec![CopiedKey { key: key("k"), entry, is_probable_lock: false }];
     apply(&mut map, Command::Import(Import { replaces: true, keys }));
     assert!(map.version() > RAISED_VERSION_MAX);
     assert_survives(&map);

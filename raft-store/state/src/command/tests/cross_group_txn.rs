@@ -302,7 +302,7 @@ fn acquire_lock() -> Command {
 fn locks(map: &TtlMap) -> usize {
     map.view()
         .eviction_candidates(crate::map::Position::default(), None)
-        .filter(|resident| resident.is_lock)
+        .filter(|resident| resident.is_probable_lock)
         .count()
 }
 

@@ -141,7 +141,7 @@ fn changes_to_a_key_and_to_a_staged_value_are_imported() {
     fixture.stage(TxnId(2), &StageStart::ChangesToStaged(ID), changes(&second, &third));
     assert_eq!(Value::of(&fixture.entry()), first);
     let entry = Some(Entry { content: Content::Staged(TxnId(2)), ..fixture.entry() });
-    let keys = vec![CopiedKey { key: k(), entry, is_lock: false }];
+    let keys = vec![CopiedKey { key: k(), entry, is_probable_lock: false }];
     fixture.run(Command::Import(Import { replaces: true, keys }));
     assert_eq!((Value::of(&fixture.entry()), fixture.staged_bytes()), (third, 0));
 }

@@ -138,7 +138,8 @@ fn field_expiry_times_are_converted_between_clocks() {
 
     // The source's group time is 100 and the Unix time is 1,100, so the field expires at Unix time 1,150.
     // That is 50 ms after the import, which happens at the target's group time 7,000.
-    let copied = CopiedKey { key: key("h"), entry: Some(entry(&source, "h")), is_lock: false }.shifted(1_000);
+    let copied =
+        CopiedKey { key: key("h"), entry: Some(entry(&source, "h")), is_probable_lock: false }.shifted(1_000);
     let import = Command::Import(Import { replaces: true, keys: vec![copied] });
     let mut target = TtlMap::owning_all();
     target.apply(&packed(7_000, 1_100, &[import])).unwrap();

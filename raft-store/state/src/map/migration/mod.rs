@@ -48,7 +48,7 @@ pub struct CopiedKey {
     /// group time, or in Unix milliseconds in a backup.
     pub entry: Option<Entry>,
     /// Whether the entry is probably a client's distributed lock.
-    pub is_lock: bool,
+    pub is_probable_lock: bool,
 }
 
 /// Slots that are being staged here while the source group still owns them.
@@ -64,8 +64,8 @@ impl CopiedKey {
     /// Copies a record. The key and a small value are allocated from `buffer`.
     pub(crate) fn of(found: &FoundRecord<'_>, buffer: &mut BytesMut) -> Self {
         let key = found.record.key.to_key_in(found.record.key.slot(), buffer);
-        let is_lock = found.record.stamp.is_lock;
-        Self { key, entry: Some(found.to_entry_in(buffer)), is_lock }
+        let is_probable_lock = found.record.stamp.is_probable_lock;
+        Self { key, entry: Some(found.to_entry_in(buffer)), is_probable_lock }
     }
 
     /// Converts the key's times to a clock that is ahead by `by_ms`.
@@ -123,13 +123,13 @@ pub fn copied_keys(input: &mut Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
 /// Appends a copied key.
 pub fn put_copied(out: &mut Vec<u8>, copied: &CopiedKey) {
     put_bytes(out, copied.key.as_bytes());
-    out.push(u8::from(copied.is_lock));
+    out.push(u8::from(copied.is_probable_lock));
     put_option(out, copied.entry.as_ref(), put_entry);
 }
 
 pub(crate) fn copied(input: &mut Decoder) -> Result<CopiedKey, DecodeError> {
     let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
-    Ok(CopiedKey { key, is_lock: input.bool()?, entry: input.option(entry)? })
+    Ok(CopiedKey { key, is_probable_lock: input.bool()?, entry: input.option(entry)? })
 }
 
 /// The destination's side of a slot migration.
@@ -284,10 +284,11 @@ fn stage_key(keyspace: &mut Keyspace, load: &mut BulkLoad, at: KeyLocation<'_>, 
         }
     };
     let created_ms = entry.created_ms.min(modified_ms);
-    let is_lock = copied.is_lock && expiry_time.is_some();
+    let is_probable_lock = copied.is_probable_lock && expiry_time.is_some();
     let version = if mutant!(VersionsGoBack) { keyspace.next_version() } else { entry.version };
     keyspace.raise_version(version);
-    let stamp = Stamp { version, expiry_time: expiry_time.map(restart), created_ms, modified_ms, is_lock };
+    let stamp =
+        Stamp { version, expiry_time: expiry_time.map(restart), created_ms, modified_ms, is_probable_lock };
     load.put(keyspace, at, &stamp, entry, false);
 }
 

@@ -63,9 +63,9 @@ impl<'a> StoredEntries<'a> {
     pub fn copy_keys(&self, keys: impl IntoIterator<Item = Key>) -> Vec<CopiedKey> {
         let copy = |key: Key| {
             let found = self.0.find(KeyLocation::of(&key));
-            let is_lock = found.is_some_and(|found| found.record.stamp.is_lock);
+            let is_probable_lock = found.is_some_and(|found| found.record.stamp.is_probable_lock);
             let entry = found.map(|found| found.to_entry());
-            CopiedKey { key, entry, is_lock }
+            CopiedKey { key, entry, is_probable_lock }
         };
         keys.into_iter().map(copy).collect()
     }

@@ -132,8 +132,11 @@ fn migration_preserves_keys_versions_and_expiry_times() {
     };
     let after = ["changed", "deleted", "kept", "added"].map(|name| entry(&to, name));
     assert_eq!(after, before.map(|entry| entry.map(shifted)));
-    let locks =
-        to.view().eviction_candidates(Position::default(), None).filter(|resident| resident.is_lock).count();
+    let locks = to
+        .view()
+        .eviction_candidates(Position::default(), None)
+        .filter(|resident| resident.is_probable_lock)
+        .count();
     assert_eq!(locks, 1, "the lock flag is preserved");
     // An `AbsentSince` from the source is still valid, and a write gets a higher version.
     let condition = Condition::AbsentSince(crate::map::Revision(watched));

@@ -29,7 +29,7 @@ fn stamp() -> impl Strategy<Value = Stamp> {
         expiry_time,
         created_ms: GroupTime::from_ms(a.min(b)),
         modified_ms: GroupTime::from_ms(a.max(b)),
-        is_lock: expiry_time.is_some() && a < b,
+        is_probable_lock: expiry_time.is_some() && a < b,
     })
 }
 
@@ -45,7 +45,7 @@ fn record_encoding_is_stable() {
         expiry_time: None,
         created_ms: GroupTime::from_ms(300),
         modified_ms: GroupTime::from_ms(300),
-        is_lock: false,
+        is_probable_lock: false,
     };
     assert_eq!(written(&bare, &Content::Text, b"v"), b"\x12\x03\0\x06k{tag}\x05\xac\x02\x01v");
     let full = Stamp {
@@ -53,7 +53,7 @@ fn record_encoding_is_stable() {
         expiry_time: Some(GroupTime::from_ms(1_000)),
         created_ms: GroupTime::from_ms(300),
         modified_ms: GroupTime::from_ms(301),
-        is_lock: true,
+        is_probable_lock: true,
     };
     let media = Content::Media(Bytes::from_static(b"a/b"));
     let bytes = b"\x3f\x03\0\x06k{tag}\x80\x80\x40\xac\x02\x01\xbb\x05\x03a/b\x02vw";

@@ -65,7 +65,7 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
         expiry_time: Some(GroupTime::from_ms(version % 3)),
         created_ms: GroupTime::ZERO,
         modified_ms: GroupTime::ZERO,
-        is_lock: false,
+        is_probable_lock: false,
     };
     let key = key(number);
     let value = vec![version as u8; value_len];
@@ -78,8 +78,10 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
         record.extend_from_slice(&value);
     }
     let expiry_time = stamp.expiry_time;
-    table
-        .put(NewEntry { hash: hash_of(key), key, expiry_time, is_lock: false, record: &record, large }, bytes)
+    table.put(
+        NewEntry { hash: hash_of(key), key, expiry_time, is_probable_lock: false, record: &record, large },
+        bytes,
+    )
 }
 
 fn remove(table: &mut SlotTable, number: u16) -> Option<EntrySummary> {

@@ -27,7 +27,7 @@ use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
 /// The flag of a locked key that existed when it was locked.
 const IS_PRESENT: u8 = 1;
 /// The flag of a locked key whose new entry is a client's distributed lock. Such an entry must expire.
-const IS_LOCK: u8 = 2;
+const IS_PROBABLE_LOCK: u8 = 2;
 
 /// The kinds of write intents. This one deletes a key that is already absent.
 const DELETE_ABSENT: u8 = 0;
@@ -59,9 +59,9 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
         put_varint(out, *command_bytes);
 
         put_varint(out, keys.len() as u64);
-        for LockedKey { key, is_present, change, is_lock } in keys {
+        for LockedKey { key, is_present, change, is_probable_lock } in keys {
             put_bytes(out, key.as_bytes());
-            out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
+            out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_probable_lock) * IS_PROBABLE_LOCK));
             put_option(out, change.as_ref(), |out, intent| put_intent(out, intent, detached));
         }
 
@@ -173,12 +173,12 @@ fn locked_key(
     };
     let flags = input.u8()?;
     let change = input.option(new)?;
-    let is_lock = flags & IS_LOCK != 0;
+    let is_probable_lock = flags & IS_PROBABLE_LOCK != 0;
     let has_expiry_time = matches!(&change, Some(Intent::Put(entry)) if entry.expiry_time.is_some());
-    if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_expiry_time {
+    if flags & !(IS_PRESENT | IS_PROBABLE_LOCK) != 0 || is_probable_lock && !has_expiry_time {
         return Err(DecodeError::Invalid("flags of a prepared key"));
     }
-    Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
+    Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_probable_lock })
 }
 
 fn intent_entry(
@@ -233,7 +233,8 @@ mod tests {
     /// Encodes and decodes a transaction that writes `entry` as a client's lock.
     fn round_trip(entry: Entry) -> Result<(), DecodeError> {
         let key = Key::new(0, b"k").unwrap();
-        let locked = LockedKey { key, is_present: false, change: Some(Intent::Put(entry)), is_lock: true };
+        let locked =
+            LockedKey { key, is_present: false, change: Some(Intent::Put(entry)), is_probable_lock: true };
         let mut group = GroupTxns::default();
         group.lock(TxnId(1), PreparedTxn { keys: vec![locked], ..PreparedTxn::default() });
         let written = Transactions { shared: Some(Arc::new(group)), ..Transactions::default() };

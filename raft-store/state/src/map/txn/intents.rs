@@ -121,9 +121,9 @@ impl<'t> Intents<'t> {
                 }
             };
 
-            let is_lock = matches!(change, Some(Intent::Put(_))) && scratch.is_lock(at);
+            let is_probable_lock = matches!(change, Some(Intent::Put(_))) && scratch.is_probable_lock(at);
             let is_present = before.is_some_and(|found| map.view().is_alive(&found));
-            keys.push(LockedKey { key: key.detached(), is_present, change, is_lock });
+            keys.push(LockedKey { key: key.detached(), is_present, change, is_probable_lock });
         }
 
         keys

@@ -116,7 +116,7 @@ struct LockedKey {
     /// The write intent, if the transaction writes the key.
     change: Option<Intent>,
     /// Whether the new entry is a client's distributed lock, which eviction spares.
-    is_lock: bool,
+    is_probable_lock: bool,
 }
 
 /// A write intent, which is the state that a key gets at the commit: the stored form of a [`KeyWrite`].
@@ -136,7 +136,7 @@ impl LockedKey {
 
     /// Makes the write intent visible at the keyspace's current revision.
     fn commit(self, keyspace: &mut Keyspace) {
-        let Self { key, is_present, change: Some(intent), is_lock } = self else { return };
+        let Self { key, is_present, change: Some(intent), is_probable_lock } = self else { return };
         let at = KeyLocation::of(&key);
         if !matches!(intent, Intent::DeleteAbsent) {
             // The intent's version was reserved at the prepare, so a later read may have found the key
@@ -146,7 +146,7 @@ impl LockedKey {
         }
         match intent {
             Intent::Put(Entry { value, content, version, expiry_time, created_ms, modified_ms, .. }) => {
-                let stamp = &Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
+                let stamp = &Stamp { version, expiry_time, created_ms, modified_ms, is_probable_lock };
                 let value = RecordValue::Owned(value);
                 keyspace.install(at, KeyWrite::Put { stamp, content: &content, value, created: !is_present });
             }

@@ -72,7 +72,7 @@ impl TtlMap {
                 copy.keyspace.record_tombstone(at.slot, removed);
             }
             if let Some(found) = self.keyspace.find(at) {
-                copy.keyspace.put_entry(at, found.to_entry(), found.record.stamp.is_lock);
+                copy.keyspace.put_entry(at, found.to_entry(), found.record.stamp.is_probable_lock);
             }
         }
         copy
@@ -586,7 +586,7 @@ impl DryRun {
     /// with `Condition::Absent` marks a lock.
     fn lock(&self, key: &Key) -> Option<Command> {
         let at = KeyLocation::of(key);
-        if !self.map.keyspace.is_lock(at) {
+        if !self.map.keyspace.is_probable_lock(at) {
             return None;
         }
         let Entry { value, mut content, expiry_time, .. } = self.map.keyspace.stored(at)?;

@@ -20,7 +20,7 @@ fn copied(name: &str, start_ms: u64, ttl_ms: Option<u64>) -> CopiedKey {
         created_ms: GroupTime::from_ms(start_ms - 900),
         modified_ms: GroupTime::from_ms(start_ms - 400),
     };
-    CopiedKey { key: key(name), entry: Some(entry), is_lock: ttl_ms.is_some() }
+    CopiedKey { key: key(name), entry: Some(entry), is_probable_lock: ttl_ms.is_some() }
 }
 
 fn slots_and_imports(cases: &mut Cases) {
@@ -68,7 +68,7 @@ fn slots_and_imports(cases: &mut Cases) {
             copied("text", START_UNIX_MS, None),
             copied("new", START_UNIX_MS, Some(800)),
             copied("json", START_UNIX_MS, Some(STEP_MS)),
-            CopiedKey { key: key("list"), entry: None, is_lock: false },
+            CopiedKey { key: key("list"), entry: None, is_probable_lock: false },
         ];
         cases.entry(name, &[Command::Import(Import { replaces, keys })]);
     }

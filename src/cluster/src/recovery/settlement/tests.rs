@@ -115,7 +115,7 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
     let mut history = vec![(1, set(key.clone()))];
     let Lookup::Hit(entry) = maps_after(&history, [1, 1])[&1].get(&key) else { panic!("the key is missing") };
     let version = entry.version;
-    let keys = vec![CopiedKey { key: key.clone(), entry: Some(entry), is_lock: false }];
+    let keys = vec![CopiedKey { key: key.clone(), entry: Some(entry), is_probable_lock: false }];
     let acquire = AcquireSlots {
         namespace_epoch: 0,
         id: ID,

@@ -194,7 +194,7 @@ impl ExactRestore<'_> {
             if let Some(sender) = &mut sender {
                 for name in names {
                     let key = Key::new(view.db, &name).map_err(Failure::invalid_response)?;
-                    sender.put(&view.name, CopiedKey { key, entry: None, is_lock: false }).await?;
+                    sender.put(&view.name, CopiedKey { key, entry: None, is_probable_lock: false }).await?;
                 }
                 sender.flush().await?;
             }
