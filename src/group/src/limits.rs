@@ -92,8 +92,8 @@ pub const FREQUENCY_KEYS_MIN: usize = 4096;
 pub const FREQUENCY_TRACKING_DIVISOR: u64 = 4;
 /// S3-FIFO evicts from the small queue first while it has more than the bytes divided by this number.
 pub const SMALL_QUEUE_DIVISOR: u64 = 10;
-/// Keys that are probably clients' distributed locks are exempt from eviction while they use at most the
-/// total bytes divided by this number.
+/// Probable locks (strings that were set with `NX` and a TTL) are exempt from eviction while they use at most
+/// the total bytes divided by this number. Distributed locks are always exempt, and do not count.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
 /// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own
 /// deadline.

@@ -161,13 +161,33 @@ async fn new_cluster_refuses_writes_instead_of_evicting_sessions_and_locks() {
 
         // More memory is the first remedy, and eviction comes with its consequence.
         let refusal = refusal.expect("a write is refused");
-        let remedies =
-            ["-OOM", "raise --memory-max", "delete keys", "--eviction", "sessions, counters and locks"];
+        let remedies = [
+            "-OOM",
+            "raise --memory-max",
+            "delete keys",
+            "--eviction",
+            "sessions, counters and SET NX locks",
+        ];
         assert!(remedies.map(|text| refusal.find(text).expect(text)).is_sorted(), "{refusal}");
         cache.assert_has_state().await;
         assert_eq!(cache.gauge("quorate_evicted_total").await, 0.0);
         cache.cluster.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_cache_keeps_its_locks_while_other_strings_are_written_with_nx() {
+    let mut cache = Cache::with_default_policy(1, 3, 4 * MIB).await;
+    cache.configure("default", json!({"eviction": "allkeys-lru"})).await;
+    let acquire = |owner: &'static str| (0..20).map(move |n| format!("LOCK.ACQUIRE {n} {owner} 3600000"));
+    let fences = pipeline(&mut cache.writer, 0, acquire("ann")).await;
+
+    cache.write(0, "page", 0..250, 40_000, " NX EX 3600").await;
+    cache.await_evictions().await;
+
+    assert_eq!(pipeline(&mut cache.writer, 0, acquire("bob")).await, ["nil"; 20]);
+    assert_eq!(pipeline(&mut cache.writer, 0, acquire("ann")).await, fences);
+    cache.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -170,7 +170,7 @@ impl ReplicatedCommand for AcquireLock {
                 // The fencing token is the version that this write gets. The versions of a slot only grow,
                 // even if it migrates, so the token is higher than that of every earlier owner.
                 let value = LockValue { owner: self.owner.clone(), fence: map.version() + 1 }.encode();
-                // The condition marks the key as a lock, which is evicted last.
+                // The condition marks the key as a lock; see `map/locks.rs`.
                 let condition = Condition::Absent;
                 let expiry = Expiry::AfterMs(self.ttl_ms);
                 let set = Set { key, value: value.clone(), content: Content::Json, expiry, condition };

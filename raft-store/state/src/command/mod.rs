@@ -118,6 +118,8 @@ pub use txn_decision::{Abort, Forget, Resolve};
 pub use txn_prepare::{Finish, Prepare, TxnId, is_cleanup};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub use value_compression::CompressionThreshold;
+#[cfg(test)]
+pub(crate) use value_compression::compress;
 pub(crate) use value_compression::{decompress, uncompressed_len};
 pub use verify::Verify;
 

@@ -52,10 +52,10 @@ impl SlotsBuilder {
             self.end_leaf();
         }
         self.page.push(hash, &[record.head, inline]);
-        self.large.extend(value.into_large());
 
         // Despite its name, `removed_entry` only summarises a record.
-        self.tally.add(record.key.namespace, usage::removed_entry(record));
+        self.tally.add(record.key.namespace, usage::removed_entry(record, || value.as_bytes()));
+        self.large.extend(value.into_large());
     }
 
     pub(crate) fn finish(mut self) -> Slots {

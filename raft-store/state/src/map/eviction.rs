@@ -3,6 +3,9 @@
 //! The leader samples candidates from its own replica, chooses the victims by the eviction policy, and
 //! proposes an `Evict` command. Every replica then removes the same entries when it applies that command.
 //! The policy itself is in the group crate.
+//!
+//! A distributed lock is never a candidate, so neither a policy nor an idle timeout can choose it. A victim
+//! cannot become a lock either, because that would change its version.
 
 use std::ops::Range;
 
@@ -90,7 +93,8 @@ impl Candidates<'_> {
         let keyspace = self.view.keyspace;
         if keyspace.owns(slot)
             && let Some(table) = keyspace.slots().table(slot)
-            && self.namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0)
+            && let usage = self.namespace.map_or(table.usage().all(), |namespace| table.usage().of(namespace))
+            && usage.keys > usage.locks
         {
             self.slot = slot;
             self.first_hash = first_hash;
@@ -128,7 +132,7 @@ impl Iterator for Candidates<'_> {
             // does not need.
             let record = Record::read(leaf.encoded(at)).expect("a page contains only valid records");
             if self.namespace.is_none_or(|namespace| namespace == record.key.namespace)
-                && self.view.may_be_evicted(record.key)
+                && self.view.may_be_evicted(&record, || leaf.at(at).value())
             {
                 return Some(candidate(self.slot, &record));
             }
@@ -138,7 +142,8 @@ impl Iterator for Candidates<'_> {
 
 impl<'a> KeyView<'a> {
     /// Iterates over eviction candidates, starting at `from` and wrapping around to the first slot.
-    /// `namespace` restricts them to one namespace. Locked keys are skipped.
+    /// `namespace` restricts them to one namespace. Distributed locks, and keys that a transaction has
+    /// locked, are skipped.
     pub fn eviction_candidates(
         self,
         from: Position,
@@ -173,9 +178,9 @@ impl<'a> KeyView<'a> {
         };
         items.into_iter().filter_map(move |item| {
             let position = Position { slot: item.slot(), hash: item.hash() };
-            let found = self
-                .entries_at(position)
-                .find(|found| found.expiry_time().is_some() && self.may_be_evicted(found.record.key))?;
+            let found = self.entries_at(position).find(|found| {
+                found.expiry_time().is_some() && self.may_be_evicted(&found.record, || found.value())
+            })?;
             Some(candidate(position.slot, &found.record))
         })
     }
@@ -188,9 +193,11 @@ impl<'a> KeyView<'a> {
         entries.take_while(move |(at, _)| *at == position).map(|(_, found)| found)
     }
 
+    /// `stored` returns the record's value as it is stored.
     #[inline]
-    fn may_be_evicted(&self, key: KeyRef<'_>) -> bool {
-        !self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none()
+    fn may_be_evicted<'v>(&self, record: &Record<'_>, stored: impl FnOnce() -> &'v [u8]) -> bool {
+        let is_lock = record.is_lock(stored);
+        !is_lock && (!self.txns.has_locked_keys() || self.txns.key_lock(record.key.into()).is_none())
     }
 }
 

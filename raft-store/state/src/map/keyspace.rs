@@ -22,7 +22,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_primitives::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_primitives::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, Key, LOCK_PREFIX, NamespaceId};
 use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX, EXPIRY_TIME_MS_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
@@ -365,7 +365,7 @@ impl Keyspace {
         self.find(at).map(|found| found.to_entry())
     }
 
-    /// Returns whether a key is stored as a client's distributed lock, even if it has expired.
+    /// Returns whether a key is stored as a probable lock, even if it has expired.
     pub(super) fn is_probable_lock(&self, at: KeyLocation<'_>) -> bool {
         self.find(at).is_some_and(|found| found.record.stamp.is_probable_lock)
     }
@@ -532,7 +532,10 @@ impl Keyspace {
 
     /// Moves a key's string out of the map if it is stored out of line. The caller must then write the key.
     pub(crate) fn take_large_string(&mut self, at: KeyLocation<'_>) -> Option<Bytes> {
+        // A lock keeps its value, by which the write recognises it and subtracts it from the usage.
+        let is_lock = at.key.user_key.starts_with(LOCK_PREFIX) && self.find(at)?.is_lock();
         match self.large_mut(at)? {
+            LargeValue::Bytes(bytes) if is_lock => Some(bytes.clone()),
             LargeValue::Bytes(bytes) => Some(std::mem::take(bytes)),
             LargeValue::Collection(_) => None,
         }
@@ -840,11 +843,13 @@ pub(super) fn store(
         usage::entry_cost(&Record::from_validated(record)),
         "the computed cost must match the stored record"
     );
+    let is_lock = stamp.is_probable_lock && Record::from_validated(record).is_lock(|| value.as_bytes());
     let draft = NewEntry {
         hash,
         key,
         expiry_time: stamp.expiry_time,
         is_probable_lock: stamp.is_probable_lock,
+        is_lock,
         record,
         large: value.into_large(),
     };

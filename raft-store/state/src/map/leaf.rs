@@ -43,6 +43,7 @@ pub(crate) struct NewEntry<'a> {
     pub(crate) expiry_time: Option<GroupTime>,
     /// Whether the entry is probably a client's distributed lock.
     pub(crate) is_probable_lock: bool,
+    pub(crate) is_lock: bool,
     /// The record as it is stored in a page.
     pub(crate) record: &'a [u8],
     pub(crate) large: Option<LargeValue>,
@@ -64,6 +65,7 @@ pub(crate) struct EntrySummary {
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
     pub(crate) is_probable_lock: bool,
+    pub(crate) is_lock: bool,
 }
 
 impl NewEntry<'_> {
@@ -74,11 +76,12 @@ impl NewEntry<'_> {
             field_expiry_time: field_expiry_time_of(self.record),
             bytes,
             is_probable_lock: self.is_probable_lock,
+            is_lock: self.is_lock,
         }
     }
 }
 
-impl FoundRecord<'_> {
+impl<'a> FoundRecord<'a> {
     pub(crate) fn expiry_item(&self, slot: Slot) -> Option<ExpiryItem> {
         let expiry_time = self.record.stamp.expiry_time?;
         Some(ExpiryItem::new(expiry_time, slot, hash_of(self.record.key)))
@@ -228,7 +231,7 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the value as it is stored, unless it is a large collection.
-    pub(crate) fn value(&self) -> &[u8] {
+    pub(crate) fn value(&self) -> &'a [u8] {
         match self.large {
             Some(LargeValue::Bytes(value)) => value,
             Some(LargeValue::Collection(_)) => &[],
@@ -355,7 +358,7 @@ impl Leaf {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;
         let old = found.is_ok().then(|| self.page.record(at));
-        let removed = old.as_ref().map(usage::removed_entry);
+        let removed = old.as_ref().map(|old| usage::removed_entry(old, || self.at(at).value()));
         let had_large = old.is_some_and(|old| old.is_large());
         self.put_large(at, had_large, entry.large);
         let one = Piece::Single(entry.hash, entry.record);
@@ -372,7 +375,7 @@ impl Leaf {
     pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<(EntrySummary, u64)> {
         let at = self.page.find(hash, key).ok()?;
         let old = self.page.record(at);
-        let removed = (usage::removed_entry(&old), old.stamp.version);
+        let removed = (usage::removed_entry(&old, || self.at(at).value()), old.stamp.version);
         let had_large = old.is_large();
         self.put_large(at, had_large, None);
         self.page = RecordPage::of(&[self.piece(0, at), self.piece(at + 1, self.count())]);

@@ -42,6 +42,7 @@ mod invalidation;
 mod key_summary;
 mod keyspace;
 mod leaf;
+mod locks;
 mod lookup;
 mod migration;
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub struct Usage {
     pub keys: u64,
     /// The total size of the entries in bytes, by the map's own accounting.
     pub bytes: u64,
-    /// The bytes used by entries that are probably distributed locks.
+    /// The bytes used by the strings that were written with `NX` and a TTL, except for the locks.
     pub probable_lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
@@ -34,20 +34,33 @@ pub struct Usage {
     pub expiring_bytes: u64,
     /// The sum of the entries' expiry times.
     pub expiry_time_sum_ms: u128,
+    /// The number of distributed locks. Peers do not need it, so it is not sent.
+    #[serde(skip)]
+    pub locks: u64,
+    /// The bytes used by those locks.
+    #[serde(skip)]
+    pub lock_bytes: u64,
 }
 
 impl Usage {
-    fn one(EntrySummary { expiry_time, bytes, is_probable_lock, .. }: EntrySummary) -> Self {
-        let expiry_time_sum_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms()));
-        let probable_lock_bytes = if is_probable_lock { bytes } else { 0 };
+    /// Returns whether any entry has an expiry time and is not a lock, so that a `volatile-` policy may evict
+    /// it.
+    pub fn has_volatile_keys(&self) -> bool {
+        self.expiring > self.locks
+    }
+
+    fn one(EntrySummary { expiry_time, bytes, is_probable_lock, is_lock, .. }: EntrySummary) -> Self {
         let expiring = u64::from(expiry_time.is_some());
+        let locks = u64::from(is_lock);
         Self {
             keys: 1,
             bytes,
-            probable_lock_bytes,
+            probable_lock_bytes: if is_probable_lock && !is_lock { bytes } else { 0 },
             expiring,
             expiring_bytes: expiring * bytes,
-            expiry_time_sum_ms,
+            expiry_time_sum_ms: expiry_time.map_or(0, |expiry_time| u128::from(expiry_time.as_ms())),
+            locks,
+            lock_bytes: locks * bytes,
         }
     }
 }
@@ -63,6 +76,8 @@ impl Add for Usage {
             expiring: self.expiring + other.expiring,
             expiring_bytes: self.expiring_bytes + other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms + other.expiry_time_sum_ms,
+            locks: self.locks + other.locks,
+            lock_bytes: self.lock_bytes + other.lock_bytes,
         }
     }
 }
@@ -78,6 +93,8 @@ impl Sub for Usage {
             expiring: self.expiring - other.expiring,
             expiring_bytes: self.expiring_bytes - other.expiring_bytes,
             expiry_time_sum_ms: self.expiry_time_sum_ms - other.expiry_time_sum_ms,
+            locks: self.locks - other.locks,
+            lock_bytes: self.lock_bytes - other.lock_bytes,
         }
     }
 }
@@ -219,13 +236,15 @@ pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_expiry_time: 
     (head_len + value_len) as u64 + ENTRY_OVERHEAD_BYTES + expiry_time + large
 }
 
-/// Returns what a record counts towards the usage, and so what its removal must subtract.
-pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
+/// Returns what a record counts towards the usage, and so what its removal must subtract. `stored` returns
+/// its value as it is stored.
+pub(super) fn removed_entry<'v>(record: &Record<'_>, stored: impl FnOnce() -> &'v [u8]) -> EntrySummary {
     EntrySummary {
         expiry_time: record.stamp.expiry_time,
         field_expiry_time: record.field_expiry_time,
         bytes: entry_cost(record),
         is_probable_lock: record.stamp.is_probable_lock,
+        is_lock: record.is_lock(stored),
     }
 }
 
@@ -244,6 +263,7 @@ mod tests {
                     field_expiry_time: None,
                     bytes: 10,
                     is_probable_lock: namespace == 7,
+                    is_lock: false,
                 },
             )
         });
@@ -258,6 +278,7 @@ mod tests {
             expiring,
             expiring_bytes: 10 * expiring,
             expiry_time_sum_ms,
+            ..Usage::default()
         };
         let expected = [count(2, 0, 1, 3), count(2, 20, 2, 9), count(0, 0, 0, 0), count(1, 0, 0, 0)];
         assert_eq!((usage.all().keys, [0, 7, 8, 9].map(|namespace| usage.of(namespace))), (5, expected));

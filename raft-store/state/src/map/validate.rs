@@ -99,7 +99,7 @@ impl TtlMap {
 fn usage_of(table: &SlotTable) -> UsageByNamespace {
     let mut usage = UsageByNamespace::default();
     for found in table.iter() {
-        usage.add(found.record.key.namespace, usage::removed_entry(&found.record));
+        usage.add(found.record.key.namespace, usage::removed_entry(&found.record, || found.value()));
     }
     usage
 }

@@ -51,7 +51,7 @@ pub enum EvictionPolicy {
 pub fn eviction_advice(namespace: &str) -> String {
     format!(
         "if a namespace is only a cache, `quorate namespace set {namespace} --eviction allkeys-s3-fifo` lets any \
-         of its keys be removed without an error, including sessions, counters and locks"
+         of its keys be removed without an error, including sessions, counters and SET NX locks"
     )
 }
 

@@ -9,7 +9,7 @@ use crate::limits::{EVICTABLE_PERCENT_MIN, FULL_QUOTA_PERCENT, LOCK_EXEMPTION_DI
 /// The keys that may be evicted.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Evictable {
-    /// Their number, which includes the exempt locks.
+    /// Their number, which includes the exempt probable locks, but no distributed locks.
     pub(super) keys: u64,
     pub(super) bytes: u64,
 }
@@ -23,8 +23,8 @@ pub struct FullQuota {
     pub evictable_percent: u64,
 }
 
-/// Returns whether the clients' distributed locks (keys that were set with `NX` and a TTL) among these keys
-/// are exempt from eviction. They are, unless they use too much of the memory.
+/// Returns whether the probable locks (strings that were set with `NX` and a TTL) among these keys are exempt
+/// from eviction. They are, unless they use too much of the memory. Distributed locks are always exempt.
 pub(super) fn exempts_probable_locks(usage: &Usage) -> bool {
     usage.probable_lock_bytes <= usage.bytes / LOCK_EXEMPTION_DIVISOR
 }
@@ -52,9 +52,9 @@ impl GroupQuotas {
             } else {
                 (own.expiring, own.expiring_bytes)
             };
-            total.keys += keys;
-            total.bytes +=
-                bytes.saturating_sub(if exempts_probable_locks { own.probable_lock_bytes } else { 0 });
+            let exempt_bytes = if exempts_probable_locks { own.probable_lock_bytes } else { 0 };
+            total.keys += keys - own.locks;
+            total.bytes += bytes.saturating_sub(own.lock_bytes + exempt_bytes);
         }
         total
     }

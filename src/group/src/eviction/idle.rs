@@ -86,7 +86,7 @@ impl NamespaceReads {
 
     fn is_idle(&self, one: &EvictionCandidate, now_ms: GroupTime) -> bool {
         let is_old = one.modified_ms.max(self.since_ms).plus_ms(self.idle_ms) <= now_ms;
-        // A client's distributed lock (a key that was set with `NX` and a TTL) never counts as idle: it is
+        // A probable lock (a string that was set with `NX` and a TTL) never counts as idle: it is
         // never read, but its owner still relies on it.
         is_old && !one.is_probable_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
     }

@@ -191,13 +191,14 @@ impl GroupQuotas {
     fn evicted_for(&self, map: &TtlMap, owner: NamespaceId) -> Option<NamespaceId> {
         let usages =
             self.companions(owner).chain([owner]).map(|namespace| (namespace, map.quota_usage(namespace)));
-        let evictable = usages.filter(|(_, usage)| self.eviction_of(owner).can_evict(usage.expiring > 0));
-        evictable.max_by_key(|(_, usage)| usage.bytes).map(|(namespace, _)| namespace)
+        let evictable =
+            usages.filter(|(_, usage)| self.eviction_of(owner).can_evict(usage.has_volatile_keys()));
+        evictable.max_by_key(|(_, usage)| usage.bytes - usage.lock_bytes).map(|(namespace, _)| namespace)
     }
 
     /// Returns `false` if the key counts alone show that no key may be evicted.
     fn allow_eviction(&self, map: &TtlMap) -> bool {
-        let has_ttl = map.keyspace().client_usage().expiring > 0;
+        let has_ttl = map.keyspace().client_usage().has_volatile_keys();
         self.eviction.can_evict(has_ttl)
             || self.namespaces.values().any(|own| own.eviction.can_evict(has_ttl))
     }
@@ -260,7 +261,7 @@ impl GroupQuotas {
             if excess.keys == 0 && bytes > 0 {
                 return Some((Some(self.evicted_for(map, namespace)?), excess));
             }
-            own.eviction.can_evict(count.expiring > 0).then_some((Some(namespace), excess))
+            own.eviction.can_evict(count.has_volatile_keys()).then_some((Some(namespace), excess))
         });
         [(None, total)].into_iter().chain(own).filter(|(_, excess)| !excess.is_zero()).collect()
     }
@@ -417,7 +418,7 @@ impl Evictor {
     /// eviction that is still to come, but neither that of idle keys, nor one for another namespace's quota.
     pub(crate) fn last_eviction(&self, map: &TtlMap, namespace: NamespaceId) -> Option<Instant> {
         self.check_quotas(map);
-        let has_ttl = map.quota_usage(namespace).expiring > 0;
+        let has_ttl = map.quota_usage(namespace).has_volatile_keys();
         let is_evictable = self.quotas_of(map).eviction_of(namespace).can_evict(has_ttl);
 
         let exceeded_at = self.exceeded_at.lock();

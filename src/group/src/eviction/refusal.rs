@@ -76,11 +76,19 @@ impl GroupQuotas {
         })
     }
 
-    /// Returns whether eviction can free memory in a namespace. An `allkeys-` policy always can, even if
-    /// its quota is stuck, because transactions lock its keys only briefly.
+    /// Returns whether eviction can free memory in a namespace. No policy can if distributed locks alone
+    /// fill its quota. Otherwise an `allkeys-` policy can, even if its quota is stuck, because transactions
+    /// lock its keys only briefly.
     fn evicts_from(&self, map: &TtlMap, namespace: NamespaceId, stuck: &StuckQuotas) -> bool {
-        let has_ttl = map.keyspace().namespace_usage(namespace).expiring > 0;
-        self.eviction_of(namespace).can_evict(has_ttl && !stuck.contains(&Some(namespace)))
+        let usage = map.keyspace().namespace_usage(namespace);
+        let is_full_of_locks = usage.locks > 0
+            && self.namespaces.get(&namespace).is_some_and(|own| {
+                let own = own.share(self.current_slots(map));
+                usage.lock_bytes >= own.bytes_max || usage.locks >= own.keys_max
+            });
+
+        let has_ttl = usage.has_volatile_keys() && !stuck.contains(&Some(namespace));
+        !is_full_of_locks && self.eviction_of(namespace).can_evict(has_ttl)
     }
 
     /// Returns whether any write may have to be refused, so that `refusal` needs to be consulted.

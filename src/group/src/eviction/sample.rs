@@ -36,7 +36,7 @@ pub(super) fn evictable(
     };
     let mut found = sample(map, namespace, size);
     found.retain(&mut is_evictable);
-    if found.len() >= size || takes_all(all.keys, size) {
+    if found.len() >= size || takes_all(all.keys - all.locks, size) {
         return found;
     }
 
@@ -151,9 +151,10 @@ fn takes_all(keys: u64, sample_size: usize) -> bool {
     keys <= 2 * sample_size as u64
 }
 
-/// Returns about this many random entries, or all if there are few.
+/// Returns about this many random entries, or all if there are few. None of them is a distributed lock.
 fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> Vec<EvictionCandidate> {
-    let keys = usage(map, namespace).keys;
+    let all = usage(map, namespace);
+    let keys = all.keys - all.locks;
     if keys == 0 {
         return Vec::new();
     }

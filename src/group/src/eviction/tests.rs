@@ -5,7 +5,7 @@ use quorate_config::namespace::NamespaceSettings;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::{
-    BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, SetNamespaces, Txn, TxnId,
+    AcquireLock, BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, SetNamespaces, Txn, TxnId,
 };
 use quorate_state::map::{Lookup, NamespaceEpochs};
 
@@ -193,7 +193,7 @@ fn share_is_not_rounded_before_it_grows_with_arriving_slots() {
 fn volatile_policy_spares_persistent_keys_and_locks() {
     let mut cache = Cache::new(EvictionPolicy::VolatileLru, 200);
 
-    // A key that is written only if absent, and with a TTL, counts as a client's lock. Locks are spared
+    // A key that is written only if absent, and with a TTL, is a probable lock. Those are spared
     // while they use at most a tenth of the bytes.
     for key in 0..9 {
         cache.set(&format!("forever {key}"), Expiry::Never, Condition::None);
@@ -204,6 +204,60 @@ fn volatile_policy_spares_persistent_keys_and_locks() {
     }
     assert!((0..9).all(|key| cache.has(&format!("forever {key}")) && cache.has(&format!("lock {key}"))));
     assert!(cache.map.key_count() <= 203);
+}
+
+fn acquire(number: u64) -> [Command; 1] {
+    let key = Key::lock(0, number.to_string().as_bytes()).unwrap();
+    [Command::AcquireLock(AcquireLock::new(key, "ann".to_owned(), 1_000_000))]
+}
+
+fn evicting_policies() -> impl Iterator<Item = EvictionPolicy> {
+    EvictionPolicy::ALL.into_iter().filter(|policy| policy.can_evict(true))
+}
+
+#[test]
+fn no_policy_evicts_a_lock_however_many_strings_are_written_with_nx() {
+    for policy in evicting_policies() {
+        let mut cache = Cache::new(policy, 60);
+        for number in 0..40 {
+            cache.apply(&acquire(number));
+        }
+        assert_eq!(cache.evictor.evictable_bytes(&cache.map), 0, "{policy}");
+
+        for key in 0..200 {
+            cache.set(&format!("{key}"), Expiry::AfterMs(2_000_000), Condition::Absent);
+        }
+        assert!((0..40).all(|number| cache.has(&format!("lock:{number}"))), "{policy}");
+        assert!(cache.map.key_count() <= 63, "{policy}");
+    }
+}
+
+#[test]
+fn locks_do_not_use_up_the_exemption_of_probable_locks() {
+    let mut cache = Cache::new(EvictionPolicy::Lru, 60);
+    cache.set("redlock", Expiry::AfterMs(1_000_000), Condition::Absent);
+    for number in 0..40 {
+        cache.apply(&acquire(number));
+    }
+    for key in 0..200 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
+    assert!(cache.has("redlock"));
+}
+
+#[test]
+fn namespace_that_is_full_of_locks_refuses_new_ones_but_not_renewals() {
+    for policy in evicting_policies() {
+        let mut cache = Cache::new(policy, 5);
+        for number in 0..5 {
+            assert_eq!(cache.evictor.refusal(&cache.map, &acquire(number)), None, "{policy}");
+            cache.apply(&acquire(number));
+        }
+
+        assert!(cache.evictor.has_full_namespace(), "{policy}");
+        assert!(cache.evictor.refusal(&cache.map, &acquire(5)).is_some(), "{policy}");
+        assert_eq!(cache.evictor.refusal(&cache.map, &acquire(0)), None, "{policy}");
+    }
 }
 
 #[test]

@@ -136,6 +136,7 @@ fn response() -> impl Strategy<Value = GroupResponse> {
             expiring,
             expiring_bytes,
             expiry_time_sum_ms,
+            ..Usage::default()
         },
     );
     let count = btree_map(any::<u16>(), count, 0..3).prop_map(QueryOutput::Count);

@@ -112,7 +112,7 @@ async fn volatile_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl()
         None
     })
     .await;
-    let remedies = ["--keys-max", "delete keys", "allkeys-s3-fifo", "sessions, counters and locks"];
+    let remedies = ["--keys-max", "delete keys", "allkeys-s3-fifo", "sessions, counters and SET NX locks"];
     assert!(remedies.map(|text| refusal.find(text).expect(text)).is_sorted(), "{refusal}");
     assert_eq!(get_namespace(client, "default").await["keys"], 100);
     cluster.stop().await;

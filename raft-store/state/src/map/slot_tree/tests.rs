@@ -79,7 +79,15 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
     }
     let expiry_time = stamp.expiry_time;
     table.put(
-        NewEntry { hash: hash_of(key), key, expiry_time, is_probable_lock: false, record: &record, large },
+        NewEntry {
+            hash: hash_of(key),
+            key,
+            expiry_time,
+            is_probable_lock: false,
+            is_lock: false,
+            record: &record,
+            large,
+        },
         bytes,
     )
 }
