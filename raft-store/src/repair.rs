@@ -80,6 +80,7 @@ pub(crate) fn is_skippable(group: GroupId, command: &Command) -> bool {
         command,
         Command::Import(_)
             | Command::Flush(_)
+            | Command::FlushExceptLocks(_)
             | Command::Invalidate(_)
             | Command::Evict(_)
             | Command::ApplyStaged(_)

@@ -208,7 +208,11 @@ impl Node {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
             }
             ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
-            ValuePart::Metadata | ValuePart::UnixTime | ValuePart::DryRun(_) | ValuePart::Preview => 0,
+            ValuePart::Metadata
+            | ValuePart::UnixTime
+            | ValuePart::IfLock
+            | ValuePart::DryRun(_)
+            | ValuePart::Preview => 0,
         }
     }
 
@@ -319,8 +323,8 @@ impl Node {
         self.inner.requests.reader.count(scope, deadline).await
     }
 
-    /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across
-    /// groups.
+    /// Removes every key of a namespace, or of all of them, except for the distributed locks. This is atomic
+    /// in each group, but not across groups.
     ///
     /// # Errors
     /// As for [`Self::write`], from the first group that fails. The outcome is *not applied* only if no slot
@@ -375,7 +379,7 @@ impl Node {
     }
 
     /// Applies invalidations. After this returns, no linearizable read sees the invalidated keys. Not atomic
-    /// across groups.
+    /// across groups. Distributed locks stay, unless a prefix begins with `lock:`.
     ///
     /// # Errors
     /// As for [`Self::flush`]: if only some groups fail, the outcome is unknown. `queue-full` if a group has

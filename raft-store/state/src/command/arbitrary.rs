@@ -132,19 +132,51 @@ pub(crate) fn set_namespaces() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Returns a command on one lock, or a change of the TTL policies.
+/// Returns the keys of [`on_lock`], which share a slot. The first two can be locks.
+pub(crate) fn lock_keys() -> Vec<Key> {
+    let names: [(u16, &[u8]); 4] = [(0, b"lock:{t}"), (7, b"lock:{t}"), (0, b"local{t}"), (0, b"{t}a")];
+    names.iter().map(|(namespace, name)| Key::new(*namespace, name).unwrap()).collect()
+}
+
+/// Returns a command on a lock or a key that resembles one, or a command that may remove or shorten locks.
 pub(crate) fn on_lock() -> impl Strategy<Value = Command> {
-    let key = || Key::lock(0, b"job").unwrap();
+    let id = || (0..2u128).prop_map(TxnId);
+    prop_oneof![
+        10 => on_lock_key(),
+        2 => set_namespaces(),
+        3 => flush(),
+        3 => invalidations(),
+        2 => (id(), on_lock_key()).prop_map(|(id, command)| Command::Prepare(Prepare::lock(id, Txn::new(Vec::new(), vec![command])))),
+        3 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
+    ]
+}
+
+fn on_lock_key() -> impl Strategy<Value = Command> {
+    let key = || prop_oneof![Just(lock_keys().swap_remove(0)), prop::sample::select(lock_keys())];
     let owner = || prop::sample::select(vec!["a".to_owned(), "b".to_owned()]);
     let condition = Condition::None;
+
+    let value = prop::sample::select(vec![r#"{"owner":"a","fence":1}"#, "token"]);
+    let set = (key(), value, ttl_ms(), any::<[bool; 2]>()).prop_map(
+        |(key, value, ttl_ms, [is_nx, is_compressed])| {
+            let (mut value, mut content) =
+                (Bytes::from(value), Content::Json.tagged(Tags::of(["red"]).unwrap()));
+            if is_compressed {
+                (value, content) = (compress(&value), Content::Compressed(Box::new(content)));
+            }
+            let condition = if is_nx { Condition::Absent } else { Condition::None };
+            Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(ttl_ms), condition })
+        },
+    );
+
     prop_oneof![
-        4 => (owner(), ttl_ms(), prop::bool::weighted(0.2)).prop_map(move |(owner, ttl_ms, is_reserved)| {
-            Command::AcquireLock(AcquireLock { is_reserved, ..AcquireLock::new(key(), owner, ttl_ms) })
+        4 => (key(), owner(), ttl_ms(), prop::bool::weighted(0.2)).prop_map(|(key, owner, ttl_ms, is_reserved)| {
+            Command::AcquireLock(AcquireLock { is_reserved, ..AcquireLock::new(key, owner, ttl_ms) })
         }),
-        1 => owner().prop_map(move |owner| Command::ReleaseLock(ReleaseLock { key: key(), owner })),
-        1 => ttl_ms().prop_map(move |ttl_ms| Command::Touch(Touch { key: key(), ttl_ms, condition })),
-        1 => Just(Command::Persist(Persist { key: key(), condition })),
-        2 => set_namespaces(),
+        1 => (key(), owner()).prop_map(|(key, owner)| Command::ReleaseLock(ReleaseLock { key, owner })),
+        1 => (key(), ttl_ms()).prop_map(move |(key, ttl_ms)| Command::Touch(Touch { key, ttl_ms, condition })),
+        1 => key().prop_map(move |key| Command::Persist(Persist { key, condition })),
+        3 => set,
     ]
 }
 
@@ -196,13 +228,15 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
 /// Returns an invalidation command.
 fn invalidations() -> impl Strategy<Value = Command> {
     let namespace = || prop::sample::select(vec![0, 7]);
-    let prefix = prop::sample::select(vec!["", "{t}", "{t}1", "x"]);
+    let prefix = prop::sample::select(vec!["", "{t}", "{t}1", "x", "loc", "lock:"]);
     let one = || {
-        prop_oneof![
+        let plain = prop_oneof![
             (namespace(), prefix.clone())
                 .prop_map(|(namespace, prefix)| Invalidation::Prefix(namespace, prefix.into())),
             (namespace(), tag()).prop_map(|(namespace, tag)| Invalidation::Tag(namespace, tag)),
-        ]
+        ];
+        (plain, any::<bool>())
+            .prop_map(|(one, spares_locks)| if spares_locks { one.sparing_locks() } else { one })
     };
     let known = prop::collection::vec((one(), 0..60u64), 0..3);
     prop_oneof![
@@ -216,7 +250,10 @@ fn invalidations() -> impl Strategy<Value = Command> {
 fn flush() -> impl Strategy<Value = Command> {
     let namespace = prop::sample::select(vec![Some(0), Some(0), Some(7), Some(9), None]);
     let slots = prop_oneof![4 => Just(SlotSet::none()), 1 => slots()];
-    (namespace, slots).prop_map(|(namespace, slots)| Command::Flush(Flush { namespace, slots }))
+    (namespace, slots, any::<bool>()).prop_map(|(namespace, slots, spares_locks)| {
+        let flush = Flush { namespace, slots };
+        if spares_locks { Command::FlushExceptLocks(FlushExceptLocks(flush)) } else { Command::Flush(flush) }
+    })
 }
 
 /// Returns a slot migration step. There are few transaction IDs, so that steps often match.

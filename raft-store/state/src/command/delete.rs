@@ -1,10 +1,10 @@
-//! The commands that remove keys: `delete` and `flush` for clients, and `evict` to free memory.
+//! The commands that remove keys: `delete` and the flushes for clients, and `evict` to free memory.
 
 use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};
-use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush};
+use crate::map::{KeyLocation, LockHandling, Position, SlotSet, TtlMap, flush};
 
 /// Remove a key. A missing key is not an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +83,23 @@ impl Flush {
     pub fn all_slots(namespace: Option<NamespaceId>) -> Self {
         Self { namespace, slots: SlotSet::none() }
     }
+
+    fn remove_keys(&self, locks: LockHandling, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // `owned` returns the epoch of the slot assignment, and the slots.
+        if !self.slots.without(map.owned().1).is_empty() {
+            return Err(Rejection::NotOwner);
+        }
+        let own = map.owned().1.clone();
+        let slots = if self.slots.is_empty() { &own } else { &self.slots };
+        flush(self.namespace, slots, locks, &mut map.keyspace, &mut map.txns);
+
+        // Also revoke the namespace's fill leases, the rights to fetch a missing key from the cache's
+        // origin. They are stored in an internal namespace whose ID has the `FILL_LEASES` bit.
+        if let Some(namespace) = self.namespace {
+            flush(Some(namespace | FILL_LEASES), slots, locks, &mut map.keyspace, &mut map.txns);
+        }
+        Ok(Reply::Done)
+    }
 }
 
 impl ReplicatedCommand for Flush {
@@ -91,19 +108,20 @@ impl ReplicatedCommand for Flush {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        // `owned` returns the epoch of the slot assignment, and the slots.
-        if !self.slots.without(map.owned().1).is_empty() {
-            return Err(Rejection::NotOwner);
-        }
-        let own = map.owned().1.clone();
-        let slots = if self.slots.is_empty() { &own } else { &self.slots };
-        flush(self.namespace, slots, &mut map.keyspace, &mut map.txns);
+        self.remove_keys(LockHandling::Remove, map)
+    }
+}
 
-        // Also revoke the namespace's fill leases, the rights to fetch a missing key from the cache's
-        // origin. They are stored in an internal namespace whose ID has the `FILL_LEASES` bit.
-        if let Some(namespace) = self.namespace {
-            flush(Some(namespace | FILL_LEASES), slots, &mut map.keyspace, &mut map.txns);
-        }
-        Ok(Reply::Done)
+/// Like [`Flush`], but distributed locks stay. It needs cluster version 4.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushExceptLocks(pub Flush);
+
+impl ReplicatedCommand for FlushExceptLocks {
+    const TAG: u8 = 45;
+    const NAME: &str = "flush-except-locks";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.0.remove_keys(LockHandling::Spare, map)
     }
 }

@@ -5,11 +5,11 @@
 //! the meantime, `import-invalidations` carries their records to the new group.
 
 use bytes::Bytes;
-use quorate_primitives::key::NamespaceId;
+use quorate_primitives::key::{LOCK_PREFIX, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Rejection, ReplicatedCommand, Reply};
-use crate::map::{SlotSet, TtlMap};
+use crate::map::{LockHandling, SlotSet, TtlMap};
 
 /// Selects the keys to invalidate in a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -18,19 +18,55 @@ pub enum Invalidation {
     Prefix(NamespaceId, Bytes),
     /// Invalidates the namespace's keys whose values have this cache tag.
     Tag(NamespaceId, Bytes),
+    /// Like [`Self::Prefix`], but distributed locks stay. It needs cluster version 4.
+    PrefixExceptLocks(NamespaceId, Bytes),
+    /// Like [`Self::Tag`], but distributed locks stay. It needs cluster version 4.
+    TagExceptLocks(NamespaceId, Bytes),
 }
 
 impl Invalidation {
+    fn parts(&self) -> (NamespaceId, &Bytes) {
+        let (Self::Prefix(namespace, name)
+        | Self::Tag(namespace, name)
+        | Self::PrefixExceptLocks(namespace, name)
+        | Self::TagExceptLocks(namespace, name)) = self;
+        (*namespace, name)
+    }
+
     /// Returns the namespace.
     pub fn namespace(&self) -> NamespaceId {
-        let (Self::Prefix(namespace, _) | Self::Tag(namespace, _)) = self;
-        *namespace
+        self.parts().0
     }
 
     /// Returns the prefix or the tag.
     pub fn name(&self) -> &Bytes {
-        let (Self::Prefix(_, name) | Self::Tag(_, name)) = self;
-        name
+        self.parts().1
+    }
+
+    /// Returns whether [`Self::name`] is a prefix, and not a tag.
+    pub fn is_prefix(&self) -> bool {
+        matches!(self, Self::Prefix(..) | Self::PrefixExceptLocks(..))
+    }
+
+    pub(crate) fn locks(&self) -> LockHandling {
+        match self {
+            Self::Prefix(..) | Self::Tag(..) => LockHandling::Remove,
+            Self::PrefixExceptLocks(..) | Self::TagExceptLocks(..) => LockHandling::Spare,
+        }
+    }
+
+    /// Returns the invalidation that a client's request stands for. It spares distributed locks, unless it
+    /// names them with a prefix that begins with `lock:`.
+    #[must_use]
+    pub fn sparing_locks(self) -> Self {
+        match self {
+            // Only a part of `lock:` matches locks without naming them.
+            Self::Prefix(namespace, prefix) if prefix != LOCK_PREFIX && LOCK_PREFIX.starts_with(&prefix) => {
+                Self::PrefixExceptLocks(namespace, prefix)
+            }
+            Self::Tag(namespace, tag) => Self::TagExceptLocks(namespace, tag),
+            other => other,
+        }
     }
 }
 

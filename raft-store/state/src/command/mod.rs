@@ -74,7 +74,7 @@ pub use compare_and_set::{CompareAndDelete, CompareAndSet, ValueCondition};
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
 pub use delegated::{Delegated, DelegatedResult};
-pub use delete::{Delete, Evict, Flush, Victim};
+pub use delete::{Delete, Evict, Flush, FlushExceptLocks, Victim};
 pub use dispatch::Access;
 use dispatch::{CommandCodec, ReplicatedCommand, commands};
 pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, Touch};
@@ -176,6 +176,8 @@ commands! {
     Copy,
     /// Remove every key of a namespace.
     Flush,
+    /// Remove every key of a namespace, except for the distributed locks.
+    FlushExceptLocks,
     /// Compare keys, then apply one list of commands or the other.
     Branch,
     /// Cross-group commit: compute the results of this participant's commands and lock their keys.

@@ -10,7 +10,7 @@ use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
-use super::{Command, Rejection, ReplicatedCommand, Reply};
+use super::{Command, FlushExceptLocks, Rejection, ReplicatedCommand, Reply};
 use crate::map::{NamespaceTable, TtlMap, client_namespace};
 
 /// Replace the group's namespaces, and remove the keys of the deleted ones. If a TTL policy has changed,
@@ -49,7 +49,7 @@ impl Command {
     #[inline]
     pub fn for_each_namespace(&self, mut visit: impl FnMut(NamespaceId)) {
         match self {
-            Self::Flush(flush) => {
+            Self::Flush(flush) | Self::FlushExceptLocks(FlushExceptLocks(flush)) => {
                 if let Some(namespace) = flush.namespace.and_then(client_namespace) {
                     visit(namespace);
                 }

@@ -93,6 +93,7 @@ impl ValuePart {
             Self::Full
             | Self::Metadata
             | Self::UnixTime
+            | Self::IfLock
             | Self::UnlessLarge
             | Self::Speculative
             | Self::UpTo(_) => 0,

@@ -5,29 +5,50 @@
 //! time per slot. Entries are removed individually only in slots that also contain other namespaces or
 //! locked keys. A key that a transaction has locked is hidden at once, and removed when it is unlocked.
 //! Idempotency records are never flushed, because a late copy of their requests would then be executed again.
+//!
+//! A flush that spares the distributed locks still detaches their tables, and then stores the locks again.
+//! It searches only the slots whose usage counts a lock.
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
 
-use super::{ChangeKind, KeyLocation, KeyRef, Keyspace, SlotSet, Transactions, UsageByNamespace};
+use super::{ChangeKind, FoundRecord, KeyLocation, KeyRef, Keyspace, LockHandling, SlotSet, Transactions};
 
 /// Removes all entries of a namespace (or of all namespaces) from these slots, including expired ones.
 /// The version increases if there were any, so that no earlier watch or ETag can match again.
 pub(crate) fn flush(
     namespace: Option<NamespaceId>,
     slots: &SlotSet,
+    locks: LockHandling,
     keyspace: &mut Keyspace,
     txns: &mut Transactions,
 ) {
-    txns.flush_locked(namespace, slots, keyspace);
-    let usages = keyspace.slots().tables().map(|(slot, table)| (slot, table.usage()));
-    let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
+    txns.flush_locked(namespace, slots, locks, keyspace);
 
-    // A slot is *exclusive* if all its keys are flushed and none is locked, and *shared* otherwise.
-    let (exclusive, shared): (Vec<_>, Vec<_>) = usages
-        .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
-        .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !txns.has_locks_in(slot)))
-        .partition(|(_, exclusive)| *exclusive);
+    // A slot is *exclusive* if the flush covers all its keys and no transaction has locked one, and *shared*
+    // otherwise.
+    let mut exclusive = SlotSet::none();
+    let mut shared = Vec::new();
+    let mut spared = Vec::new();
+    for (slot, table) in keyspace.slots().tables().filter(|(slot, _)| slots.contains(*slot)) {
+        let all = table.usage().all();
+        let covered = namespace.map_or(all, |namespace| table.usage().of(namespace));
+        let spared_count = if locks == LockHandling::Spare { covered.locks } else { 0 };
+        if covered.keys == spared_count {
+            continue;
+        }
+
+        if covered.keys < all.keys || txns.has_locks_in(slot) {
+            shared.push(slot);
+            continue;
+        }
+        exclusive.insert(slot);
+        if spared_count > 0 {
+            for found in table.iter().filter(FoundRecord::is_lock).take(spared_count as usize) {
+                spared.push((found.record.key.to_key(), found.record.stamp, found.to_entry()));
+            }
+        }
+    }
     if exclusive.is_empty() && shared.is_empty() {
         return;
     }
@@ -36,19 +57,28 @@ pub(crate) fn flush(
     // removed.
     let newest = keyspace.version();
     keyspace.next_version();
-    let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
-    keyspace.flush_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
+    keyspace.flush_slots(&exclusive, newest);
+    for (key, stamp, entry) in spared {
+        keyspace.put_back(KeyLocation::of(&key), &stamp, entry);
+    }
+
     for slot in shared {
-        flush_shared(slot, namespace, keyspace, txns);
+        flush_shared(slot, namespace, locks, keyspace, txns);
     }
     keyspace.record_bulk_change(ChangeKind::Flushed(namespace, slots.clone()), keyspace.version());
 }
 
-/// Removes a namespace's entries from a slot, except locked keys.
-fn flush_shared(slot: Slot, namespace: Option<NamespaceId>, keyspace: &mut Keyspace, txns: &Transactions) {
+/// Removes a namespace's entries from a slot, except for the keys that a transaction has locked.
+fn flush_shared(
+    slot: Slot,
+    namespace: Option<NamespaceId>,
+    locks: LockHandling,
+    keyspace: &mut Keyspace,
+    txns: &Transactions,
+) {
     let entries = keyspace.slots().table(slot).into_iter().flat_map(|table| table.iter());
-    let keys = entries.map(|found| found.record.key);
-    let flushed = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
+    let covered = entries.filter(|found| namespace.is_none_or(|namespace| namespace == found.namespace()));
+    let flushed = covered.filter(|found| !locks.spares(found)).map(|found| found.record.key);
     let unlocked = flushed.filter(|key| txns.key_lock(KeyLocation::from(*key)).is_none());
     for key in unlocked.map(KeyRef::to_key).collect::<Vec<_>>() {
         keyspace.remove(KeyLocation::of(&key));

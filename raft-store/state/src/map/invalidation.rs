@@ -4,7 +4,7 @@
 //! counter that also numbers the group's writes. It *covers* the entries that match and have a lower
 //! version, and those become invisible, like expired ones. The leader then removes them incrementally
 //! ([`KeyView::invalidated_keys`]) and finally *purges* the invalidation, which means that its record is
-//! dropped.
+//! dropped. Each record says whether it spares distributed locks, because those of older builds do not.
 //!
 //! Versions of different groups are not comparable, but a migrating slot keeps its versions, and the
 //! destination continues above them. Each invalidation is therefore scoped to the slots that the group
@@ -22,8 +22,8 @@ use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::time::GroupTime;
 
 use super::{
-    ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions, TtlMap,
-    put_slot_set, slot_set,
+    ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, LockHandling, Position, SlotSet,
+    Transactions, TtlMap, put_slot_set, slot_set,
 };
 use crate::command::{
     Command, Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim,
@@ -38,7 +38,7 @@ pub struct InvalidationTable(Option<Arc<Vec<SlotInvalidations>>>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SlotInvalidations {
     slots: SlotSet,
-    namespaces: BTreeMap<NamespaceId, InvalidatedNames>,
+    namespaces: BTreeMap<(NamespaceId, LockHandling), InvalidatedNames>,
 }
 
 /// The invalidated prefixes and tags of a namespace, each with the version of its latest invalidation.
@@ -64,13 +64,13 @@ impl InvalidatedNames {
 
 impl SlotInvalidations {
     fn add(&mut self, invalidation: &Invalidation, version: u64) {
-        let names = self.namespaces.entry(invalidation.namespace()).or_default();
-        let (known, name) = match invalidation {
-            Invalidation::Prefix(_, prefix) => {
-                names.lengths.insert(prefix.len());
-                (&mut names.prefixes, prefix)
-            }
-            Invalidation::Tag(_, tag) => (&mut names.tags, tag),
+        let names = self.namespaces.entry((invalidation.namespace(), invalidation.locks())).or_default();
+        let name = invalidation.name();
+        let known = if invalidation.is_prefix() {
+            names.lengths.insert(name.len());
+            &mut names.prefixes
+        } else {
+            &mut names.tags
         };
         if !known.contains_key(name) {
             names.bytes += name.len();
@@ -80,13 +80,15 @@ impl SlotInvalidations {
     }
 
     fn iter(&self) -> impl Iterator<Item = (Invalidation, u64)> + '_ {
-        self.namespaces.iter().flat_map(|(&namespace, names)| {
-            let prefixes = names.prefixes.iter();
-            let prefixes = prefixes
-                .map(move |(prefix, version)| (Invalidation::Prefix(namespace, prefix.clone()), *version));
-            let tags = names.tags.iter();
+        self.namespaces.iter().flat_map(|(&(namespace, locks), names)| {
+            let [prefix, tag]: [fn(NamespaceId, Bytes) -> Invalidation; 2] = match locks {
+                LockHandling::Remove => [Invalidation::Prefix, Invalidation::Tag],
+                LockHandling::Spare => [Invalidation::PrefixExceptLocks, Invalidation::TagExceptLocks],
+            };
+            let prefixes =
+                names.prefixes.iter().map(move |(name, version)| (prefix(namespace, name.clone()), *version));
             prefixes
-                .chain(tags.map(move |(tag, version)| (Invalidation::Tag(namespace, tag.clone()), *version)))
+                .chain(names.tags.iter().map(move |(name, version)| (tag(namespace, name.clone()), *version)))
         })
     }
 
@@ -135,9 +137,11 @@ impl InvalidationTable {
         }
     }
 
-    /// Returns the version of the last invalidation that covers a key with these tags, or 0.
+    /// Returns the version of the last invalidation that matches a key with these tags and treats locks in
+    /// this way, or 0.
     fn latest_version<'t>(
         &self,
+        locks: LockHandling,
         slot: Slot,
         key: KeyRef<'_>,
         tags: impl Iterator<Item = &'t [u8]> + Clone,
@@ -148,13 +152,16 @@ impl InvalidationTable {
         // store its stale value.
         let namespace = key.namespace & !FILL_LEASES;
         let here = self.all().iter().filter(|scope| scope.slots.contains(slot));
-        let names = here.filter_map(|scope| scope.namespaces.get(&namespace));
+        let names = here.filter_map(|scope| scope.namespaces.get(&(namespace, locks)));
         names.map(|names| names.latest_version(key.user_key, tags.clone())).max().unwrap_or(0)
     }
 
     fn covers(&self, found: &FoundRecord<'_>, slot: Slot) -> bool {
         let record = &found.record;
-        record.stamp.version < self.latest_version(slot, record.key, record.tags())
+        [LockHandling::Remove, LockHandling::Spare].into_iter().any(|locks| {
+            record.stamp.version < self.latest_version(locks, slot, record.key, record.tags())
+                && !locks.spares(found)
+        })
     }
 
     /// Drops the invalidations up to and including `version`.
@@ -226,7 +233,8 @@ impl InvalidationTable {
         condition: Condition,
     ) -> Result<(), Rejection> {
         let (Condition::TagsSince(since), Some(tags)) = (condition, content.tags()) else { return Ok(()) };
-        let last = self.latest_version(at.slot, at.key, tags.iter());
+        let latest = |locks| self.latest_version(locks, at.slot, at.key, tags.iter());
+        let last = latest(LockHandling::Remove).max(latest(LockHandling::Spare));
         if last >= since && last > 0 { Err(Rejection::VersionMismatch { current: None }) } else { Ok(()) }
     }
 }
@@ -253,12 +261,15 @@ fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Tr
     })
 }
 
-/// Returns whether the invalidation covers a key, either as it is stored or once it has `new_tags`.
+/// Returns whether the invalidation covers a key, either as it is stored or once it has `new_tags`. A
+/// distributed lock counts too, because its transaction may replace it with another value.
 fn covers_key(invalidation: &Invalidation, key: &Key, new_tags: Option<&Tags>, keyspace: &Keyspace) -> bool {
     match invalidation {
         _ if key.namespace() & !FILL_LEASES != invalidation.namespace() => false,
-        Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
-        Invalidation::Tag(_, tag) => {
+        Invalidation::Prefix(_, prefix) | Invalidation::PrefixExceptLocks(_, prefix) => {
+            key.user_key().starts_with(prefix)
+        }
+        Invalidation::Tag(_, tag) | Invalidation::TagExceptLocks(_, tag) => {
             let stored = keyspace.find(KeyLocation::of(key));
             new_tags.is_some_and(|tags| tags.iter().any(|other| other == &tag[..]))
                 || stored.is_some_and(|found| found.record.tags().any(|other| other == &tag[..]))

@@ -610,6 +610,13 @@ impl Keyspace {
         self.discard_keys(slots);
     }
 
+    /// Stores a string again that [`Self::flush_slots`] has just dropped. The key has not changed, so the
+    /// change feed records nothing.
+    pub(super) fn put_back(&mut self, at: KeyLocation<'_>, stamp: &Stamp, entry: Entry) {
+        store(&mut self.slots, &mut self.scratch, at, stamp, &entry.content, RecordValue::Owned(entry.value));
+        self.expiry_index.change(at, None, stamp.expiry_time);
+    }
+
     /// Drops everything in slots that the group no longer stores, without recording tombstone versions. The
     /// memory is kept for [`Self::take_dropped`].
     pub(super) fn discard(&mut self, slots: &SlotSet) {

@@ -104,8 +104,13 @@ impl<'a> FoundRecord<'a> {
     /// full, and so is a very long range; anything else is copied. Only a full value stays compressed.
     #[expect(clippy::wrong_self_convention, reason = "a copy of the record would cost more than the call")]
     pub(crate) fn to_part(&self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
-        if let ValuePart::UpTo(bytes) = part {
-            let part = if self.uncompressed_len() <= *bytes { ValuePart::Full } else { ValuePart::Metadata };
+        let wants_value = match part {
+            ValuePart::UpTo(bytes) => Some(self.uncompressed_len() <= *bytes),
+            ValuePart::IfLock => Some(self.is_lock()),
+            _ => None,
+        };
+        if let Some(wants_value) = wants_value {
+            let part = if wants_value { ValuePart::Full } else { ValuePart::Metadata };
             return self.to_part(&part, budget);
         }
         if let Some(collection) = self.collection() {

@@ -13,6 +13,22 @@ use quorate_primitives::limits::LOCK_VALUE_BYTES_MAX;
 use super::{FoundRecord, Record};
 use crate::command::{LockValue, decompress, uncompressed_len};
 
+/// What a flush or an invalidation does to the locks among its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LockHandling {
+    /// They are removed like the other keys.
+    Remove,
+    /// They stay.
+    Spare,
+}
+
+impl LockHandling {
+    /// Returns whether the entry stays.
+    pub(super) fn spares(self, found: &FoundRecord<'_>) -> bool {
+        self == Self::Spare && found.is_lock()
+    }
+}
+
 impl Record<'_> {
     /// Returns whether the entry is a lock. `stored` returns its value as it is stored.
     #[inline]

@@ -88,6 +88,7 @@ pub(crate) use keyspace::MapHeader;
 pub use keyspace::{Dropped, Keyspace, MapStats};
 pub use leaf::FoundRecord;
 pub(crate) use leaf::Leaf;
+pub(crate) use locks::LockHandling;
 pub use lookup::KeyView;
 pub(crate) use migration::source::release_slots;
 pub use migration::source::{DirtyKeys, StoredEntries};

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use quorate_primitives::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, NamespaceId};
 use serde::{Deserialize, Serialize};
 
-use super::{TtlMap, TtlPolicies, flush};
+use super::{LockHandling, TtlMap, TtlPolicies, flush};
 
 /// The epoch of each namespace's last change and last deletion. Every change begins a new epoch. If two
 /// copies of the table have the same epoch for a namespace, they therefore have the same settings for it.
@@ -111,7 +111,7 @@ impl TtlMap {
                 // Skip the flush if it has nothing to do. A flush visits every slot, and a new group learns
                 // of all past deletions at once.
                 if self.keyspace.namespace_usage(namespace).keys > 0 || self.txns.has_locked_keys() {
-                    flush(Some(namespace), &slots, &mut self.keyspace, &mut self.txns);
+                    flush(Some(namespace), &slots, LockHandling::Remove, &mut self.keyspace, &mut self.txns);
                 }
             }
         }

@@ -50,6 +50,9 @@ pub enum ValuePart {
     /// The metadata, and the offset that converts its group times to Unix time; see
     /// [`Entry::unix_offset_ms`].
     UnixTime,
+    /// The entire value of a distributed lock, and only the metadata of any other entry. It needs cluster
+    /// version 4.
+    IfLock,
 }
 
 impl ValuePart {
@@ -57,7 +60,7 @@ impl ValuePart {
     /// As in Redis, `EXISTS`, `TTL`, `TYPE` and `MEMORY USAGE` do not, so an audit makes no key hot.
     #[inline]
     pub fn is_use(&self) -> bool {
-        !matches!(self, Self::Metadata | Self::UnixTime | Self::Preview)
+        !matches!(self, Self::Metadata | Self::UnixTime | Self::Preview | Self::IfLock)
     }
 
     /// Returns the part to read when the leader's wall clock shows `wall_ms`.
@@ -76,7 +79,12 @@ impl ValuePart {
         match self {
             Self::Full | Self::UnlessLarge | Self::Speculative => value,
             Self::UpTo(bytes) if value.len() as u64 <= *bytes => value,
-            Self::UpTo(_) | Self::Metadata | Self::UnixTime | Self::Call(_) | Self::DryRun(_) => &[],
+            Self::UpTo(_)
+            | Self::Metadata
+            | Self::UnixTime
+            | Self::IfLock
+            | Self::Call(_)
+            | Self::DryRun(_) => &[],
             Self::Preview => &value[..value.len().min(PREVIEW_BYTES)],
             Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
@@ -101,6 +109,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
         ValuePart::Preview => out.push(7),
         ValuePart::Speculative => out.push(8),
         ValuePart::UnixTime => out.push(9),
+        ValuePart::IfLock => out.push(10),
         ValuePart::UpTo(bytes) => {
             out.push(6);
             put_varint(out, *bytes);
@@ -135,6 +144,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
         7 => ValuePart::Preview,
         8 => ValuePart::Speculative,
         9 => ValuePart::UnixTime,
+        10 => ValuePart::IfLock,
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }

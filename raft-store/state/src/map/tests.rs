@@ -12,7 +12,7 @@ use quorate_primitives::time::{GroupTime, UnixTime};
 use super::active_expiry::expiry_budget;
 use super::model::Model;
 use super::*;
-use crate::command::arbitrary::{cases, commands, keys, on_lock, packed};
+use crate::command::arbitrary::{cases, commands, keys, lock_keys, on_lock, packed};
 use crate::command::*;
 use crate::key_hash::hash_of;
 use crate::snapshot::{ChunkWriter, read_all};
@@ -43,7 +43,7 @@ fn check_against(model: &Model, map: &TtlMap) -> Result<(), TestCaseError> {
     );
     prop_assert_eq!(map.stats(), model.stats());
     prop_assert_eq!(map.next_expiry_time(), model.next_expiry_time());
-    for key in keys() {
+    for key in keys().into_iter().chain(lock_keys()) {
         let removed = model.removed.get(&key.slot()).copied();
         prop_assert_eq!(map.keyspace.slots().tombstone_version(key.slot()), removed.unwrap_or(0));
         prop_assert_eq!(map.get(&key), model.get(&key));
@@ -81,12 +81,15 @@ proptest! {
     }
 
     #[test]
-    fn locks_match_reference_model(steps in prop::collection::vec((0..30u64, on_lock()), 1..40)) {
+    fn locks_match_reference_model(steps in prop::collection::vec((0..15u64, on_lock(), prop::bool::weighted(0.1)), 1..60)) {
         let mut model = Model::owning_all();
         let mut map = TtlMap::owning_all();
         let mut time_ms = 1_000;
 
-        for (by, command) in steps {
+        for (by, command, restores) in steps {
+            if restores {
+                map = restored(&map);
+            }
             time_ms += by;
             let commands = [command];
             let expected = model.apply(GroupTime::from_ms(time_ms), UnixTime::from_ms(time_ms), &commands);

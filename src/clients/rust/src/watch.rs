@@ -103,7 +103,7 @@ pub enum ChangeEvent {
         /// Why the key was removed.
         cause: RemovalCause,
     },
-    /// All keys of the namespace in these slots were removed.
+    /// The keys of the namespace in these slots were removed. Locks may have stayed.
     Flushed {
         /// The first and the last slot of each range.
         slots: Vec<(u16, u16)>,

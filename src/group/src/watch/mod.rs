@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_primitives::key::{Key, NAMESPACE_BYTES};
 use quorate_primitives::slot::{Slot, slot_of};
-use quorate_state::command::{Invalidation, SkipVersions};
+use quorate_state::command::SkipVersions;
 use quorate_state::map::{ChangeKind, ChangeRecord, Revision, TtlMap};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -89,12 +89,12 @@ impl WatchedKeys {
                 watched.is_empty() || watched.starts_with(&namespace.to_be_bytes())
             }
             // An invalidated prefix reveals part of key names, so watchers of other keys must not see it.
-            (ChangeKind::Invalidated(Invalidation::Prefix(namespace, prefix), _), _) => {
-                let prefix = [&namespace.to_be_bytes()[..], prefix].concat();
+            (ChangeKind::Invalidated(invalidation, _), _) if invalidation.is_prefix() => {
+                let prefix = [&invalidation.namespace().to_be_bytes()[..], invalidation.name()].concat();
                 watched.starts_with(&prefix) || matches!(self, Self::Prefix(_)) && prefix.starts_with(watched)
             }
-            (ChangeKind::Invalidated(Invalidation::Tag(namespace, _), _), _) => {
-                watched.is_empty() || watched.starts_with(&namespace.to_be_bytes())
+            (ChangeKind::Invalidated(invalidation, _), _) => {
+                watched.is_empty() || watched.starts_with(&invalidation.namespace().to_be_bytes())
             }
             (ChangeKind::Flushed(None, _) | ChangeKind::AcquiredSlots(..), _) => true,
         }
@@ -323,7 +323,7 @@ fn bytes_of(change: &ChangeRecord) -> usize {
 #[cfg(test)]
 mod tests {
     use quorate_primitives::time::{GroupTime, UnixTime};
-    use quorate_state::command::{BatchBuilder, Command};
+    use quorate_state::command::{BatchBuilder, Command, Invalidation};
 
     use super::*;
 

@@ -84,9 +84,10 @@ enum InvalidatedName {
 impl InvalidatedName {
     fn of(invalidation: &Invalidation, shows_tags: bool) -> Self {
         let name = String::from_utf8_lossy(invalidation.name()).into_owned();
-        match invalidation {
-            Invalidation::Prefix(..) => Self::Prefix(name),
-            Invalidation::Tag(..) => Self::Tag(if shows_tags { name } else { String::new() }),
+        if invalidation.is_prefix() {
+            Self::Prefix(name)
+        } else {
+            Self::Tag(if shows_tags { name } else { String::new() })
         }
     }
 }

@@ -19,6 +19,7 @@ mod keyspace_events;
 mod large_requests;
 mod large_transfers;
 mod limits;
+mod lock_flushes;
 mod lock_ttl;
 mod lock_waits;
 mod lost_group;

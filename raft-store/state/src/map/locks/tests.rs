@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
+use quorate_primitives::time::GroupTime;
 
 use crate::command::arbitrary::packed;
 use crate::command::*;
-use crate::map::{Position, TtlMap};
+use crate::map::{ChangeKind, Lookup, NamespaceTable, Position, SlotSet, TtlMap};
 use crate::snapshot::{ChunkWriter, read_all};
 
 const VALUE: &str = r#"{"owner":"ann","fence":1}"#;
@@ -95,4 +96,123 @@ fn lock_that_is_edited_in_place_is_no_longer_counted() {
     let edit = SetBit { key: key("lock:job"), offset: 0, bit: true, len_max: u64::MAX };
     apply(&mut map, &[Command::Set(set_nx("lock:job", VALUE)), Command::SetBit(edit)]);
     assert_eq!(map.keyspace.total_usage().locks, 0);
+}
+
+fn present(map: &TtlMap) -> Vec<&'static str> {
+    LOCKS.into_iter().chain(OTHERS).filter(|name| matches!(map.get(&key(name)), Lookup::Hit(_))).collect()
+}
+
+fn sparing_flush(namespace: Option<u16>) -> Command {
+    Command::FlushExceptLocks(FlushExceptLocks(Flush::all_slots(namespace)))
+}
+
+fn invalidate(one: Invalidation) -> Command {
+    Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: vec![one] })
+}
+
+#[test]
+fn flush_leaves_exactly_the_locks_unchanged_and_they_still_expire() {
+    for namespace in [Some(0), None] {
+        let mut map = populated();
+        let before = LOCKS.map(|name| map.get(&key(name)));
+        map.change_feed().enable(true);
+
+        apply(&mut map, &[sparing_flush(namespace)]);
+        assert_eq!((LOCKS.map(|name| map.get(&key(name))), map.key_count()), (before, 3));
+        assert!(map.change_feed().take().iter().all(|change| matches!(change.kind, ChangeKind::Flushed(..))));
+
+        let digest = map.digest();
+        apply(&mut map, &[sparing_flush(namespace)]);
+        assert_eq!(map.digest(), digest, "only locks were left");
+
+        map.apply(&packed(1_001, 0, &[])).unwrap();
+        assert_eq!(map.key_count(), 0);
+    }
+}
+
+#[test]
+fn flush_detaches_the_table_of_a_slot_with_a_lock() {
+    let mut map = TtlMap::owning_all();
+    apply(
+        &mut map,
+        &[acquire(key("lock:{t}")), Command::Set(set_nx("{t}page", "v")), sparing_flush(Some(0))],
+    );
+    assert_eq!((map.take_dropped().unwrap().tables(), map.key_count()), (1, 1));
+}
+
+#[test]
+fn commands_of_older_builds_and_the_deletion_of_the_namespace_remove_locks() {
+    for command in [Command::Flush(Flush::all_slots(Some(0))), invalidate(Invalidation::Prefix(0, "".into()))]
+    {
+        let mut map = populated();
+        apply(&mut map, &[command, invalidate(Invalidation::PrefixExceptLocks(0, "".into()))]);
+        assert_eq!(present(&restored(&map)), [""; 0]);
+    }
+
+    let mut map = TtlMap::owning_all();
+    let mut table = NamespaceTable::default();
+    table.epochs.record_deletion(7);
+    apply(
+        &mut map,
+        &[acquire(Key::lock(7, b"job").unwrap()), Command::SetNamespaces(SetNamespaces(Box::new(table)))],
+    );
+    assert_eq!(map.key_count(), 0);
+}
+
+#[test]
+fn invalidation_spares_locks_unless_its_prefix_names_them() {
+    let spared = [LOCKS[0], LOCKS[1], LOCKS[2], OTHERS[0]];
+    for (prefix, left) in [
+        ("", &spared[..3]),
+        ("l", &spared[..]),
+        ("loc", &spared[..]),
+        ("lock", &spared[..]),
+        ("lock:", &spared[3..]),
+        ("lock:{t}", &[LOCKS[1], OTHERS[0], OTHERS[3]][..]),
+    ] {
+        let mut map = populated();
+        apply(&mut map, &[invalidate(Invalidation::Prefix(0, prefix.into()).sparing_locks())]);
+        assert_eq!(present(&map), left, "{prefix}");
+        assert_eq!(present(&restored(&map)), left, "{prefix}");
+
+        let victims = map.view().invalidated_keys(Position::default(), 100, GroupTime::ZERO).victims;
+        apply(&mut map, &[Command::Evict(Evict { victims })]);
+        assert_eq!(map.key_count(), left.len() as u64, "{prefix}");
+    }
+
+    let mut map = populated();
+    apply(&mut map, &[invalidate(Invalidation::Tag(0, "red".into()).sparing_locks())]);
+    assert!(present(&map).contains(&LOCKS[2]));
+}
+
+#[test]
+fn invalidation_still_spares_locks_after_its_migration() {
+    let mut source = populated();
+    apply(&mut source, &[invalidate(Invalidation::Prefix(0, "".into()).sparing_locks())]);
+
+    let mut destination = populated();
+    for import in source.invalidations().in_slots(&SlotSet::all()) {
+        apply(&mut destination, &[Command::ImportInvalidations(import)]);
+    }
+    assert_eq!(present(&destination), LOCKS);
+}
+
+/// A fenced write to another group locks the key of its lock in this way.
+#[test]
+fn flush_spares_a_lock_that_a_transaction_is_using() {
+    let old_flush = || Command::Flush(Flush::all_slots(Some(0)));
+    for (flushes, left) in [
+        (vec![sparing_flush(Some(0))], &LOCKS[..]),
+        (vec![sparing_flush(Some(0)), old_flush()], &[][..]),
+        (vec![old_flush(), sparing_flush(Some(0))], &[][..]),
+    ] {
+        let mut map = populated();
+        let watched = [LOCKS[0], OTHERS[1]].map(|name| (key(name), Condition::Present));
+        apply(&mut map, &[Command::Prepare(Prepare::lock(TxnId(1), Txn::new(watched.to_vec(), Vec::new())))]);
+        apply(&mut map, &flushes);
+
+        let mut map = restored(&map);
+        apply(&mut map, &[Command::Finish(Finish { id: TxnId(1), commits: true })]);
+        assert_eq!(present(&map), left);
+    }
 }

@@ -41,6 +41,7 @@ impl Model {
             match entry.filter(|entry| !self.is_expired(entry)) {
                 Some(entry) => {
                     self.store(key, entry, None)?;
+                    self.set_probable_lock(key, copied.is_probable_lock);
                     written += 1;
                 }
                 None if exists => {

@@ -40,7 +40,9 @@ impl Model {
 
     pub(super) fn is_invalidated(&self, key: &Key, entry: &Entry) -> bool {
         self.invalidated.iter().any(|(slots, one, version)| {
-            slots.contains(key.slot()) && entry.version < *version && covers(one, key, Some(entry))
+            let is_covered =
+                slots.contains(key.slot()) && entry.version < *version && covers(one, key, Some(entry));
+            is_covered && !self.spares(one.locks(), key)
         })
     }
 
@@ -50,10 +52,13 @@ impl Model {
         let Condition::TagsSince(since) = c.condition else { return Ok(()) };
         let tags: Vec<&[u8]> = c.content.tags().into_iter().flat_map(Tags::iter).collect();
         let has_changed = self.invalidated.iter().any(|(slots, one, version)| {
-            let is_own = matches!(one, Invalidation::Tag(of, tag) if *of == c.key.namespace() && tags.contains(&&tag[..]));
-            let is_above = matches!(one, Invalidation::Prefix(of, prefix)
-                if *of == c.key.namespace() && c.key.user_key().starts_with(prefix));
-            slots.contains(c.key.slot()) && *version > 0 && *version >= since && (is_own || is_above)
+            let is_match = if one.is_prefix() {
+                c.key.user_key().starts_with(one.name())
+            } else {
+                tags.contains(&&one.name()[..])
+            };
+            let is_own = slots.contains(c.key.slot()) && one.namespace() == c.key.namespace();
+            is_own && is_match && *version > 0 && *version >= since
         });
         if has_changed && !tags.is_empty() {
             Err(Rejection::VersionMismatch { current: None })
@@ -103,9 +108,10 @@ impl Model {
 /// client's right to store it), which is in the namespace with the bit `FILL_LEASES`.
 fn covers(one: &Invalidation, key: &Key, entry: Option<&Entry>) -> bool {
     let tags = entry.and_then(|entry| entry.content.tags());
-    let is_covered = match one {
-        Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
-        Invalidation::Tag(_, tag) => tags.is_some_and(|tags| tags.iter().any(|other| other == tag)),
+    let is_covered = if one.is_prefix() {
+        key.user_key().starts_with(one.name())
+    } else {
+        tags.is_some_and(|tags| tags.iter().any(|other| other == one.name()))
     };
     one.namespace() == key.namespace() & !FILL_LEASES && is_covered
 }

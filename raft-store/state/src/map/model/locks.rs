@@ -35,7 +35,8 @@ impl Model {
             },
         };
 
-        let value = entry.value.clone();
+        let lock = lock_in(&entry)?;
+        let value = format!(r#"{{"owner":"{}","fence":{}}}"#, lock.owner, lock.fence).into();
         self.store(&c.key, Entry { expiry_time: Some(self.after(c.ttl_ms)), ..entry }, Some(value))
     }
 
@@ -53,7 +54,43 @@ impl Model {
     /// lowered since. The keys of locks begin with `lock:`.
     pub(super) fn granted_expiry_time(&self, key: &Key, new: &Entry) -> Option<GroupTime> {
         let old = self.entries.get(key).filter(|_| key.user_key().starts_with(b"lock:"))?;
-        if lock_in(old).ok()? == lock_in(new).ok()? { old.expiry_time } else { None }
+        if lock_in(old).ok()? == LockValue::parse(&new.value).ok()? { old.expiry_time } else { None }
+    }
+
+    /// Returns the key that a command makes or keeps a probable lock, if it writes the key with a TTL.
+    pub(super) fn probable_lock_of<'c>(&self, command: &'c Command) -> Option<&'c Key> {
+        let key = command.key()?;
+        let is_kept = self.visible(key).is_some() && self.is_probable_lock(key);
+        let is_probable_lock = match command {
+            Command::Set(c) => c.condition == Condition::Absent,
+            Command::CompareAndSet(c) => c.set.condition == Condition::Absent || is_kept,
+            Command::AcquireLock(_) => self.visible(key).is_none() || is_kept,
+            Command::Touch(_) | Command::Persist(_) | Command::Expire(_) | Command::ExpireAt(_) => is_kept,
+            _ => false,
+        };
+        is_probable_lock.then_some(key)
+    }
+
+    /// Sets whether the entry that has just been stored is a probable lock. Without a TTL, it never is.
+    pub(super) fn set_probable_lock(&mut self, key: &Key, is_probable_lock: bool) {
+        let Entry { version, expiry_time, .. } = self.entries[key];
+        if is_probable_lock && expiry_time.is_some() {
+            self.probable_locks.insert((key.clone(), version));
+        } else {
+            self.probable_locks.remove(&(key.clone(), version));
+        }
+    }
+
+    fn is_probable_lock(&self, key: &Key) -> bool {
+        self.entries.get(key).is_some_and(|entry| self.probable_locks.contains(&(key.clone(), entry.version)))
+    }
+
+    /// Returns whether a flush or an invalidation leaves the key's entry alone, because it is a lock.
+    pub(super) fn spares(&self, locks: LockHandling, key: &Key) -> bool {
+        locks == LockHandling::Spare
+            && key.user_key().starts_with(b"lock:")
+            && self.is_probable_lock(key)
+            && lock_in(&self.entries[key]).is_ok()
     }
 }
 

@@ -67,7 +67,7 @@ impl Model {
             let released = self.prepared.values().filter_map(|txn| txn.slots.as_ref());
             let slots = released.fold(self.owned.clone(), |all, slots| all.union(slots));
             for deleted in table.epochs.deleted_after(self.namespace_epoch) {
-                self.flush(Some(deleted), &slots)?;
+                self.flush(Some(deleted), &slots, LockHandling::Remove)?;
             }
             self.namespace_epoch = table.epochs.latest();
             self.ttl_policies = table.ttl_policies.clone();
@@ -116,6 +116,7 @@ impl Model {
         entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
         self.version = self.version.max(entry.version);
         self.entries.insert(copied.key.clone(), entry);
+        self.set_probable_lock(&copied.key, copied.is_probable_lock);
     }
 }
 

@@ -13,7 +13,7 @@ use txn::ModelTxn;
 
 use super::record::INLINE_VALUE_BYTES_MAX;
 use super::usage::*;
-use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart};
+use super::{Entry, LockHandling, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart};
 use crate::command::*;
 use crate::key_hash::hash_of;
 
@@ -44,6 +44,8 @@ pub(super) struct Model {
     /// The number of the latest change to the namespaces.
     namespace_epoch: u64,
     entries: BTreeMap<Key, Entry>,
+    /// The keys and versions of the entries that were written with `NX` and a TTL, or have kept that flag.
+    probable_locks: BTreeSet<(Key, u64)>,
     /// The idempotency records, which no command on keys affects.
     records: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
@@ -76,6 +78,7 @@ impl Model {
             ttl_policies,
             namespace_epoch: 0,
             entries,
+            probable_locks: BTreeSet::new(),
             records: BTreeMap::new(),
             removed,
             prepared,
@@ -220,6 +223,15 @@ impl Model {
             return Err(Rejection::NotOwner);
         }
 
+        let probable_lock = self.probable_lock_of(command);
+        let reply = self.execute(command)?;
+        if let (Some(key), Reply::Written(_)) = (probable_lock, &reply) {
+            self.set_probable_lock(key, true);
+        }
+        Ok(reply)
+    }
+
+    fn execute(&mut self, command: &Command) -> Result<Reply, Rejection> {
         match command {
             Command::Set(c) => self.set(c),
             Command::Delete(c) => self.delete(c),
@@ -274,11 +286,8 @@ impl Model {
             Command::IncrFloat(c) => self.incr_float(c),
             Command::Rename(c) => self.rename(c),
             Command::Copy(c) => self.copy(c),
-            Command::Flush(c) if c.slots.iter().any(|slot| !self.owned.contains(slot)) => {
-                Err(Rejection::NotOwner)
-            }
-            Command::Flush(c) if c.slots.is_empty() => self.flush(c.namespace, &self.owned.clone()),
-            Command::Flush(c) => self.flush(c.namespace, &c.slots),
+            Command::Flush(c) => self.flush_command(c, LockHandling::Remove),
+            Command::FlushExceptLocks(c) => self.flush_command(&c.0, LockHandling::Spare),
             Command::Prepare(c) => self.prepare(c),
             Command::Finish(c) => self.finish(c),
             Command::Resolve(c) => self.resolve(c),

@@ -179,21 +179,35 @@ impl Model {
         self.store(&c.to, Entry { created_ms, modified_ms, ..entry }, None)
     }
 
-    pub(super) fn flush(&mut self, namespace: Option<u16>, slots: &SlotSet) -> Result<Reply, Rejection> {
-        self.flush_locked(namespace, slots);
-        let is_flushed = |key: &&Key| {
+    pub(super) fn flush_command(&mut self, c: &Flush, locks: LockHandling) -> Result<Reply, Rejection> {
+        if c.slots.iter().any(|slot| !self.owned.contains(slot)) {
+            return Err(Rejection::NotOwner);
+        }
+        let slots = if c.slots.is_empty() { &self.owned } else { &c.slots }.clone();
+        self.flush(c.namespace, &slots, locks)
+    }
+
+    pub(super) fn flush(
+        &mut self,
+        namespace: Option<u16>,
+        slots: &SlotSet,
+        locks: LockHandling,
+    ) -> Result<Reply, Rejection> {
+        self.flush_locked(namespace, slots, locks);
+        let is_covered = |key: &&Key| {
             slots.contains(key.slot()) && namespace.is_none_or(|namespace| key.namespace() == namespace)
         };
-        let all: Vec<Key> = self.entries.keys().filter(is_flushed).cloned().collect();
+        let all: Vec<Key> =
+            self.entries.keys().filter(is_covered).filter(|key| !self.spares(locks, key)).cloned().collect();
         let removed: Vec<&Key> = all.iter().filter(|key| !self.is_locked(key)).collect();
         let removed: Vec<Key> = removed.into_iter().cloned().collect();
         for key in &removed {
             self.remove(key);
         }
-        // Each slot remembers the highest version of its removed keys. If a slot is left empty, the map
-        // does not look for its newest key. It records the group's version before the flush, because no key
-        // was newer.
-        let left: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
+        // Each slot remembers the highest version of its removed keys. If the flush covers all keys of a
+        // slot, the map does not look for the newest one. It records the group's version before the flush,
+        // because no key was newer.
+        let left: BTreeSet<u16> = self.entries.keys().filter(|key| !is_covered(key)).map(Key::slot).collect();
         let emptied =
             removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
         for slot in emptied.collect::<Vec<_>>() {

@@ -16,8 +16,9 @@ pub(super) struct ModelTxn {
     writes: BTreeMap<Key, Option<Entry>>,
     /// The keys that the transaction deletes, even if they are absent.
     deleted: BTreeSet<Key>,
-    /// The locked keys that a flush has hit. They are removed when they are unlocked.
-    flushed: BTreeSet<Key>,
+    /// The locked keys that a flush has hit. They are removed when they are unlocked, unless all those
+    /// flushes spare them.
+    flushed: BTreeSet<(Key, LockHandling)>,
     /// If `false`, the transaction is only a lock, and leaves no commit record.
     has_participants: bool,
     /// Whether a `Resolve` has found the transaction prepared. It may then be committed, so `Abort` fails.
@@ -55,7 +56,9 @@ impl Model {
     /// Even reads are then blocked.
     fn is_hidden(&self, key: &Key) -> bool {
         let hides = |txn: &ModelTxn| {
-            txn.writes.contains_key(key) || txn.deleted.contains(key) || txn.flushed.contains(key)
+            txn.writes.contains_key(key)
+                || txn.deleted.contains(key)
+                || txn.flushed.iter().any(|(flushed, _)| flushed == key)
         };
         self.prepared.values().any(|txn| txn.keys.contains_key(key) && hides(txn))
     }
@@ -101,6 +104,7 @@ impl Model {
         let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
 
         self.version = scratch.version;
+        self.probable_locks = scratch.probable_locks;
         self.prepared.insert(
             c.id,
             ModelTxn {
@@ -140,11 +144,12 @@ impl Model {
             }
         }
 
-        let flushed = txn.flushed.iter();
-        let unlocked: Vec<&Key> = flushed.filter(|key| !self.is_locked(key)).collect();
+        let unlocked: Vec<_> = txn.flushed.iter().filter(|(key, _)| !self.is_locked(key)).collect();
         self.version += u64::from(!unlocked.is_empty());
-        for key in unlocked {
-            self.remove(key);
+        for (key, locks) in unlocked {
+            if !self.spares(*locks, key) {
+                self.remove(key);
+            }
         }
 
         Ok(Reply::Done)
@@ -183,11 +188,11 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    pub(super) fn flush_locked(&mut self, namespace: Option<u16>, slots: &SlotSet) {
+    pub(super) fn flush_locked(&mut self, namespace: Option<u16>, slots: &SlotSet, locks: LockHandling) {
         for txn in self.prepared.values_mut() {
             let flushed = txn.keys.keys().filter(|key| slots.contains(key.slot()));
             let of = |key: &&Key| namespace.is_none_or(|namespace| key.namespace() == namespace);
-            txn.flushed.extend(flushed.filter(of).cloned());
+            txn.flushed.extend(flushed.filter(of).map(|key| (key.clone(), locks)));
         }
     }
 

@@ -5,7 +5,7 @@
 //! changes: the state that the key gets at the commit. Large values are queued in `DetachedValues`, and the
 //! snapshot stores them separately. `mutant!` marks a deliberate bug that only test builds contain.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,12 +22,15 @@ use super::{Decision, GroupTxns, Intent, LockedKey, PreparedTxn};
 use crate::chunk::Value;
 use crate::chunk::detached::DetachedValues;
 use crate::command::{put_txn_id, txn_id};
-use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
+use crate::map::{Entry, LockHandling, MapHeader, Transactions, put_slot_set, slot_set};
 
 /// The flag of a locked key that existed when it was locked.
 const IS_PRESENT: u8 = 1;
 /// The flag of a locked key whose new entry is a client's distributed lock. Such an entry must expire.
 const IS_PROBABLE_LOCK: u8 = 2;
+
+/// The bit that is added to a flushed slot if the flush spares distributed locks.
+const SPARES_LOCKS: u64 = 1 << Slot::BITS;
 
 /// The kinds of write intents. This one deletes a key that is already absent.
 const DELETE_ABSENT: u8 = 0;
@@ -66,9 +69,9 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
         }
 
         put_varint(out, flushed.len() as u64);
-        for (namespace, slot) in flushed {
+        for ((namespace, slot), locks) in flushed {
             put_varint(out, (*namespace).into());
-            put_varint(out, (*slot).into());
+            put_varint(out, u64::from(*slot) | if *locks == LockHandling::Spare { SPARES_LOCKS } else { 0 });
         }
         put_option(out, slots.as_ref(), put_slot_set);
     }
@@ -100,13 +103,15 @@ fn put_intent(out: &mut Vec<u8>, intent: &Intent, detached: &mut DetachedValues)
     }
 }
 
-fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
-    let mut flushed = BTreeSet::new();
+fn flushed(input: &mut Decoder) -> Result<BTreeMap<(NamespaceId, Slot), LockHandling>, DecodeError> {
+    let mut flushed = BTreeMap::new();
     for _ in 0..input.count()? {
         let namespace =
             NamespaceId::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("namespace"))?;
-        let slot = Slot::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("slot"))?;
-        flushed.insert((namespace, slot));
+        let bits = input.varint()?;
+        let slot = Slot::try_from(bits & !SPARES_LOCKS).map_err(|_| DecodeError::Invalid("slot"))?;
+        let locks = if bits & SPARES_LOCKS == 0 { LockHandling::Remove } else { LockHandling::Spare };
+        flushed.insert((namespace, slot), locks);
     }
     Ok(flushed)
 }

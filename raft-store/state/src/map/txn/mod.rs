@@ -50,8 +50,8 @@ use quorate_primitives::{GroupId, mutant};
 
 use super::keyspace::KeyWrite;
 use super::{
-    Entry, FoundRecord, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, Lookup, RecordValue,
-    Revision, SlotSet, Stamp, TtlMap,
+    Entry, FoundRecord, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, LockHandling, Lookup,
+    RecordValue, Revision, SlotSet, Stamp, TtlMap,
 };
 use crate::command::{Access, Command, Content, Prepare, ProposalId, Rejection, TxnId};
 use crate::key_hash::KeyHash;
@@ -97,8 +97,9 @@ struct PreparedTxn {
     results: Vec<(ProposalId, Bytes)>,
     /// The namespaces and slots that were flushed since the prepare. The locked keys in them are removed
     /// once they are unlocked. The slot is recorded too, because a retried flush may omit slots that it
-    /// already covered.
-    flushed: BTreeSet<(NamespaceId, Slot)>,
+    /// already covered. The flush follows the transaction, so it spares the keys that are distributed locks
+    /// once the transaction has finished.
+    flushed: BTreeMap<(NamespaceId, Slot), LockHandling>,
     /// For a slot migration, the slots that the destination takes. Such a transaction has no keys.
     slots: Option<SlotSet>,
     /// The keyspace events to emit at the commit. They are local to the replica, so snapshots do not store
@@ -218,7 +219,7 @@ impl PreparedTxn {
     }
 
     fn has_flushed(&self, key: &Key) -> bool {
-        self.flushed.contains(&(key.namespace(), key.slot()))
+        self.flushed.contains_key(&(key.namespace(), key.slot()))
     }
 }
 
@@ -444,7 +445,11 @@ impl Transactions {
             keyspace.next_version();
         }
         for key in flushed {
-            keyspace.remove_unlocked(KeyLocation::of(key));
+            let at = KeyLocation::of(key);
+            let locks = txn.flushed[&(key.namespace(), key.slot())];
+            if !keyspace.find(at).is_some_and(|found| locks.spares(&found)) {
+                keyspace.remove_unlocked(at);
+            }
         }
 
         if commits {
@@ -458,6 +463,7 @@ impl Transactions {
         &mut self,
         namespace: Option<NamespaceId>,
         slots: &SlotSet,
+        locks: LockHandling,
         keyspace: &Keyspace,
     ) {
         let is_flushed = |key: &Key| {
@@ -470,8 +476,13 @@ impl Transactions {
         }
         let txns = self.make_mut();
         for txn in txns.prepared.values_mut() {
-            let flushed = txn.keys.iter().filter(|locked| is_flushed(&locked.key));
-            txn.flushed.extend(flushed.map(|locked| (locked.key.namespace(), locked.key.slot())));
+            for LockedKey { key, .. } in txn.keys.iter().filter(|locked| is_flushed(&locked.key)) {
+                // A flush that spares locks does not undo an earlier one that removes them.
+                let recorded = txn.flushed.entry((key.namespace(), key.slot())).or_insert(locks);
+                if locks == LockHandling::Remove {
+                    *recorded = locks;
+                }
+            }
         }
         let locked = txns.locks.values_mut().flatten().filter(|(key, _)| is_flushed(key));
         for holder in locked.flat_map(|(_, holders)| holders) {

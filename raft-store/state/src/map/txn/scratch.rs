@@ -485,6 +485,20 @@ impl DryRun {
         }
     }
 
+    /// Returns whether a key is a distributed lock after the commands so far. An added entry does not show
+    /// that, so the caller passes the version of the lock that the key's group stores, if there is one.
+    pub fn is_lock(&self, key: &Key, stored_lock_version: Option<u64>) -> bool {
+        let Some(found) = self.map.view().visible(KeyLocation::of(key)) else { return false };
+
+        // A lock whose TTL has changed is still a lock.
+        let is_stored_lock = |read: &Entry| {
+            Some(read.version) == stored_lock_version
+                && found.expiry_time().is_some()
+                && read.value == found.value()
+        };
+        found.is_lock() || self.read.get(key).and_then(Option::as_ref).is_some_and(is_stored_lock)
+    }
+
     /// Returns the commands that commit the dry run: one per changed key, or the original commands if they
     /// are smaller than the value.
     pub fn commands(&self) -> Vec<Command> {

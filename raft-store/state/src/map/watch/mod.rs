@@ -86,7 +86,8 @@ pub enum ChangeKind {
     Put(Key),
     /// A key was removed.
     Removed(Key, RemovalCause),
-    /// All keys of a namespace, or of all namespaces, were flushed from these slots.
+    /// The keys of a namespace, or of all namespaces, were flushed from these slots. Distributed locks may
+    /// have stayed, so a reader that keeps copies of them must read them again.
     Flushed(Option<NamespaceId>, SlotSet),
     /// The keys in these slots that match a tag or prefix were invalidated, that is, logically deleted.
     /// Each is also reported as deleted when it is later removed from memory.

@@ -1,11 +1,16 @@
 //! The cases of flushes, eviction, namespaces, invalidation, locks and read-through caching.
 
+use quorate_primitives::version::ClusterVersion;
+
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
     removals(cases);
     invalidations(cases);
     locks_and_fills(cases);
+    if cases.version >= ClusterVersion::V4 {
+        spared_locks(cases);
+    }
 }
 
 fn removals(cases: &mut Cases) {
@@ -86,4 +91,27 @@ fn locks_and_fills(cases: &mut Cases) {
         &[Command::Fill(Fill::marker(key("text"), Fill::ABSENT, 500, red(), None))],
     );
     cases.entry("release", &[Command::RenewFillLease(RenewFillLease::new(key("missed"), valid, 0))]);
+}
+
+fn spared_locks(cases: &mut Cases) {
+    let flush = |namespace| Command::FlushExceptLocks(FlushExceptLocks(Flush::all_slots(namespace)));
+    cases.entry("one namespace", &[flush(Some(0))]);
+    cases.entry("all namespaces", &[flush(None)]);
+    let neighboured = acquire(key("lock:{text}"), "bob", 500);
+    cases.entry("lock beside another key", &[neighboured, flush(Some(0))]);
+
+    let fenced = Command::Prepare(Prepare::lock(
+        ID,
+        Txn::new(vec![(lock(), Condition::Present)], vec![incr("number")]),
+    ));
+    cases.entry("lock in a transaction", &[fenced.clone(), flush(Some(0))]);
+    cases.entry("spared lock", &[fenced, flush(Some(0)), finish(true)]);
+
+    let invalidations =
+        vec![Invalidation::PrefixExceptLocks(0, "".into()), Invalidation::TagExceptLocks(0, "red".into())];
+    let invalidate = Command::Invalidate(Invalidate { slots: slots(&["lock:job", "text"]), invalidations });
+    cases.entry("spared lock", &[invalidate, get("text"), get("lock:job")]);
+
+    let if_lock = |name| Command::Get(Get { key: key(name), part: ValuePart::IfLock });
+    cases.entry("if lock", &["lock:job", "json", "list"].map(if_lock));
 }

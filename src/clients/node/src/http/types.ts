@@ -220,7 +220,7 @@ export type WatchEvent = { /** Resumes after this event, as the option `after`. 
     }
   | { type: "delete" | "expire" | "evict"; key: string | Buffer; version: bigint }
   | {
-      /** The keys in `slots` with the `tag` or the `prefix`, or all of them if it has neither, were removed. */
+      /** The keys in `slots` with the `tag` or the `prefix`, or all if it has neither, were removed. Locks may stay. */
       type: "invalidate";
       slots: [first: number, last: number][];
       tag: string | undefined;

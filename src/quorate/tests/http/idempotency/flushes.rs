@@ -84,6 +84,7 @@ async fn late_copy_of_any_write_changes_nothing_after_flushall() {
     let applied = apply_writes(client, "default").await;
 
     client.post("/v1/redis", r#"["FLUSHALL"]"#).await.json(200);
+    client.post("/v1/redis", r#"["DEL", "lock:job"]"#).await.json(200);
     assert_copies_change_nothing(client, &applied).await;
     cluster.stop().await;
 }

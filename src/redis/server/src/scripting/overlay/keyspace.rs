@@ -3,9 +3,10 @@
 //! The overlay has private copies of the keys that the script has used, and may have created or deleted
 //! them. For those keys, the copies decide what a listing shows. All other keys are listed by a
 //! linearizable scan that the commit does not validate, so a listing is not isolated from other clients. A
-//! flush deletes the listed keys one by one, which lets it commit and roll back like any other write.
+//! flush deletes the listed keys one by one, which lets it commit and roll back like any other write. It
+//! leaves out the distributed locks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::error::{ErrorKind, Result};
 use quorate_commands::plan::{AccessStatistic, KeyspaceOp, ScanPlan};
@@ -14,8 +15,8 @@ use quorate_commands::planners::keys::type_of;
 use quorate_commands::planners::keyspace::{random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
-use quorate_node::{Scan, Scope};
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_node::{Read, Scan, Scope};
+use quorate_primitives::key::{Key, LOCK_PREFIX, NamespaceId};
 use quorate_primitives::limits::SCAN_KEYS_MAX;
 use quorate_runtime::random;
 use quorate_state::command::{Command, Condition, Delete};
@@ -187,6 +188,13 @@ impl Overlay {
             }
         }
 
+        // Locks stay out of the read set, so that their renewals cause no conflicts.
+        let spares_locks = self.node.requests().spares_locks();
+        if spares_locks {
+            let locks = self.stored_locks(&keys)?;
+            keys.retain(|key| self.scratch.has(key) || !locks.contains_key(key));
+        }
+
         // A flush names no keys, so it is not confined to the slot of a Redis Cluster client.
         let runtime = self.runtime.clone();
         let loaded = keys.chunks(SCRIPT_FLUSH_READ_KEYS).try_for_each(|keys| -> Result<(), Value> {
@@ -195,9 +203,35 @@ impl Overlay {
         });
         loaded.map_err(|error| self.fail(error))?;
 
+        // The script may have used a lock before, and a key may have become one before it was loaded. If a
+        // key has changed since, the commit fails.
+        if spares_locks {
+            let locks = self.stored_locks(&keys)?;
+            keys.retain(|key| !self.scratch.is_lock(key, locks.get(key).copied()));
+        }
+
         for key in keys {
             self.apply(&Command::Delete(Delete { key, condition: Condition::None }), 0)?;
         }
         Ok(Value::OK)
+    }
+
+    /// Returns those of these keys that their groups store as distributed locks, each with its version.
+    fn stored_locks(&mut self, keys: &[Key]) -> Result<BTreeMap<Key, u64>, Value> {
+        let candidates: Vec<&Key> =
+            keys.iter().filter(|key| key.user_key().starts_with(LOCK_PREFIX)).collect();
+        let read = |key: &&Key| Read::new((*key).clone(), Consistency::Linearizable, ValuePart::IfLock);
+
+        let mut locks = BTreeMap::new();
+        for keys in candidates.chunks(SCRIPT_FLUSH_READ_KEYS) {
+            self.check_time().map_err(|limit| self.fail(Value::err(limit)))?;
+            let found =
+                self.runtime.block_on(self.node.read_many(keys.iter().map(read).collect(), self.deadline));
+            for (&key, found) in keys.iter().zip(found) {
+                let lock = self.or_fail(found)?.entry.filter(|entry| !entry.value.is_empty());
+                locks.extend(lock.map(|lock| (key.clone(), lock.version)));
+            }
+        }
+        Ok(locks)
     }
 }
