@@ -124,6 +124,9 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::TrustFailedOperation, 40, Profile::Idempotency),
     case(Mutant::UnstoredReservedRefusal, 20, Profile::Locks),
     case(Mutant::ReserveForEachWaiter, 20, Profile::Locks),
+    case(Mutant::EvictLocks, 20, Profile::Locks),
+    case(Mutant::FlushLocks, 20, Profile::Locks),
+    case(Mutant::InvalidateLocks, 20, Profile::Locks),
     case(Mutant::RiseInOneStep, 20, Profile::Versions),
 ];
 

@@ -238,6 +238,12 @@ catalogue! {
         "a branch with several writes is applied, or prepared, although one of its operations fails",
     95 TrustFailedOperation "trust-failed-operation"
         "the failure of an operation is final, although a comparison in another group may no longer hold",
+    96 EvictLocks "evict-locks"
+        "a distributed lock is a candidate for eviction, like any other string with NX and a TTL",
+    97 FlushLocks "flush-locks"
+        "a flush that must spare the distributed locks removes them",
+    98 InvalidateLocks "invalidate-locks"
+        "a stored invalidation that must spare the distributed locks hides them",
 }
 
 impl Mutant {

@@ -1,6 +1,7 @@
 //! The commands that remove keys: `delete` and the flushes for clients, and `evict` to free memory.
 
 use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
+use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};
@@ -122,6 +123,7 @@ impl ReplicatedCommand for FlushExceptLocks {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        mutant!(FlushLocks => return self.0.apply(map));
         self.0.remove_keys(LockHandling::Spare, map)
     }
 }

@@ -94,7 +94,7 @@ impl Candidates<'_> {
         if keyspace.owns(slot)
             && let Some(table) = keyspace.slots().table(slot)
             && let usage = self.namespace.map_or(table.usage().all(), |namespace| table.usage().of(namespace))
-            && usage.keys > usage.locks
+            && (usage.keys > usage.locks || mutant!(EvictLocks))
         {
             self.slot = slot;
             self.first_hash = first_hash;
@@ -197,6 +197,7 @@ impl<'a> KeyView<'a> {
     #[inline]
     fn may_be_evicted<'v>(&self, record: &Record<'_>, stored: impl FnOnce() -> &'v [u8]) -> bool {
         let is_lock = record.is_lock(stored);
+        mutant!(EvictLocks => let is_lock = false);
         !is_lock && (!self.txns.has_locked_keys() || self.txns.key_lock(record.key.into()).is_none())
     }
 }

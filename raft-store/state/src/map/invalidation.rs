@@ -160,7 +160,7 @@ impl InvalidationTable {
         let record = &found.record;
         [LockHandling::Remove, LockHandling::Spare].into_iter().any(|locks| {
             record.stamp.version < self.latest_version(locks, slot, record.key, record.tags())
-                && !locks.spares(found)
+                && (!locks.spares(found) || mutant!(InvalidateLocks))
         })
     }
 

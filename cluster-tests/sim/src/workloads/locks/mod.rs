@@ -3,8 +3,9 @@
 //! several nodes, and some of them arrive late. Clients leave while they wait, and pause between calls.
 //!
 //! [`history`] checks mutual exclusion, the fencing tokens and the refusals. [`progress`] checks that a free
-//! lock is granted to a live waiter.
+//! lock is granted to a live waiter. Meanwhile [`cache`] fills, flushes and invalidates the lock's namespace.
 
+mod cache;
 mod client;
 mod history;
 mod progress;
@@ -13,11 +14,12 @@ mod request;
 use std::time::Duration;
 
 use quorate_node::lock_key;
-use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::key::{Key, NamespaceId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use self::cache::Cache;
 use self::client::Client;
 use self::history::History;
 use self::progress::Progress;
@@ -30,6 +32,8 @@ use crate::world::seed::Seed;
 
 /// The number of locks. With several, a slot migration is more likely to move one.
 const LOCKS: usize = 2;
+/// The namespace of the first lock. The others follow it.
+const FIRST_NAMESPACE: NamespaceId = 10;
 /// The most clients of one lock.
 const CLIENTS_MAX: usize = 6;
 /// The TTL of a lock, in ms.
@@ -57,6 +61,7 @@ struct Lock {
     clients: Vec<Client>,
     history: History,
     progress: Progress,
+    cache: Cache,
     next_stall_ns: u64,
 }
 
@@ -77,12 +82,14 @@ impl Lock {
     fn new(seed: Seed, number: usize, plan: &Plan) -> Self {
         let mut random = seed.stream("waiters");
         let name = format!("{{queued-{}-{number}}}", random.random::<u16>());
-        let key = lock_key(DEFAULT_NAMESPACE, name.as_bytes()).expect("keys of a simulation are short");
+        let namespace = FIRST_NAMESPACE + number as NamespaceId;
+        let key = lock_key(namespace, name.as_bytes()).expect("keys of a simulation are short");
         let count = random.random_range(3..=CLIENTS_MAX);
 
         Self {
             clients: (0..count).map(|index| Client::new(key.clone(), index == 0)).collect(),
             progress: Progress::new(key.clone(), &name),
+            cache: Cache::new(namespace, &name, seed.stream("cache")),
             history: History::new(name, plan),
             next_stall_ns: random.random_range(0..=STALL_INTERVAL_NS_MAX),
             key,
@@ -100,6 +107,11 @@ impl Lock {
         if !is_active {
             self.progress.suspend(cluster.now_ns);
             return Ok(());
+        }
+
+        // The cache is quiet in the healed cluster, where its log entries could hide a missed timer.
+        if cluster.clients_active {
+            self.cache.act(cluster);
         }
 
         if cluster.now_ns >= self.next_stall_ns {

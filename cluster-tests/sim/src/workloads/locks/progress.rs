@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::history::History;
 use super::request::REQUEST_TIMEOUT;
-use crate::client::request::key;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::world::clock::MS;
@@ -54,7 +53,8 @@ struct Probed {
 impl Progress {
     /// `name` is the lock's name, which must be a hash tag.
     pub(super) fn new(lock: Key, name: &str) -> Self {
-        Self { lock, neighbour: key(name), probe: None, probed_ns: 0, served_by: None, counts_from_ns: 0 }
+        let neighbour = Key::new(lock.namespace(), name.as_bytes()).expect("keys of a simulation are short");
+        Self { lock, neighbour, probe: None, probed_ns: 0, served_by: None, counts_from_ns: 0 }
     }
 
     /// Disregards the time up to `until_ns`.

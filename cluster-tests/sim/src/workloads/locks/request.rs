@@ -41,7 +41,8 @@ impl Call {
             valid_until: Some(*self.valid_until.get_or_init(|| now.plus_ms(VALIDITY_MS))),
             ..IdempotencyKey::default()
         };
-        let scope = RecordScope { namespace: "default", first_key: &self.key, position: None };
+        let namespace = self.key.namespace().to_string();
+        let scope = RecordScope { namespace: &namespace, first_key: &self.key, position: None };
 
         let acquire = AcquireLock::new(self.key.clone(), self.owner.clone(), TTL_MS);
         let write =
