@@ -96,8 +96,8 @@ pub const DEFERRED_RESPONSE_KEPT: Duration = Duration::from_secs(5);
 pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 /// Maximum number of voters of the meta group. Further nodes are its learners.
 pub const META_VOTERS_MAX: usize = 5;
-/// How long a request waits for its reply before it checks whether the group has another leader, and how often
-/// it repeats that without an event.
+/// How long a request waits for its reply before it checks whether the group has another leader, and how
+/// often it repeats that without an event.
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// The number of attempts to reach the leader of a group that is down: at two replicas, and at a node that
 /// they name as the leader.
