@@ -134,7 +134,10 @@ impl<Q: WaitQueue> Queues<Q> {
     fn mark_change(&mut self, change: &ChangeKind) {
         match change {
             ChangeKind::Put(key) | ChangeKind::Removed(key, _) => _ = self.mark_changed(key),
-            ChangeKind::Invalidated(Invalidation::Prefix(namespace, prefix), _) => {
+            ChangeKind::Invalidated(
+                Invalidation::Prefix(namespace, prefix) | Invalidation::PrefixExceptLocks(namespace, prefix),
+                _,
+            ) => {
                 let Ok(first) = Key::new(*namespace, prefix) else { return };
                 let from_first = self.by_key.range(&first..).map(|(key, _)| key);
                 let matching = from_first.take_while(|key| key.as_bytes().starts_with(first.as_bytes()));
