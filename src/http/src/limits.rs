@@ -27,6 +27,8 @@ pub const REDIS_COMMANDS_MAX: usize = 10_000;
 pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
+/// The largest value that a shared read returns, in bytes. A larger one would delay the other reads.
+pub const SHARED_VALUE_BYTES_MAX: usize = 64 << 10;
 /// How long an HTTP client may take to send the head of a request, or stay idle between two requests. A load
 /// balancer must close an idle connection first, and the common ones wait for 60 to 600 seconds.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(620);

@@ -78,6 +78,23 @@ impl<'a> Problem<'a> {
         }
     }
 
+    /// Returns the result of a shared read that the client must send as a `GET`. It is no error.
+    pub(crate) fn send_alone(reason: &'a str) -> Self {
+        Self {
+            r#type: format!("{TYPE_PREFIX}send-alone"),
+            title: "Send this read alone",
+            status: StatusCode::SEE_OTHER.as_u16(),
+            detail: reason,
+            outcome: None,
+            group: None,
+            leader: None,
+            retry_after_ms: None,
+            current_version: None,
+            request_id: None,
+            stored: None,
+        }
+    }
+
     /// Returns the problem for an operation of a batch that has an idempotency key.
     pub(crate) fn marked(error: &'a Error, is_stored: bool) -> Self {
         Self { stored: Some(is_stored), ..Self::from_error(error, None) }

@@ -29,15 +29,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
+use super::shared_reads::{self, SharedResult};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
-use crate::middleware::auth::explain_refusal;
+use crate::middleware::auth::{self, explain_refusal};
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
-use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, VALUES};
+use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, SHARED, VALUES};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
@@ -87,6 +88,8 @@ struct Batch<'a> {
     caller: &'a Caller,
     query: &'a Query,
     idempotency: &'a Idempotency,
+    /// Whether the operations are [shared reads](super::shared_reads).
+    is_shared: bool,
     deadline: Instant,
 }
 
@@ -173,7 +176,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
                 "At most 1,000 operations. Each has its own status, and a failure does not affect the others. \
                  With `values=false`, reads return empty values.",
             )
-            .params(&[&CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW])
+            .params(&[&CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW, &SHARED])
             .json_body("BatchBody", example)
             .json_response(200, "One result for each operation", &[], "BatchResults"),
     ]
@@ -191,15 +194,21 @@ async fn batch(
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
-
-    let text = body.json_text(app.value_body_bytes_max()).await?;
-    let BatchBody { operations } = request_body::object(&text)?;
-    if operations.len() > BATCH_OPERATIONS_MAX {
-        let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
-        return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
+    let is_shared = query.flag("shared")?;
+    if is_shared && (idempotency.key.is_some() || query.get("values").or(query.get("preview")).is_some()) {
+        return Err(
+            bad_request("shared reads take no Idempotency-Key, and neither `values` nor `preview`").into()
+        );
     }
 
-    let batch = Batch { app: &app, caller: &caller, query: &query, idempotency: &idempotency, deadline };
+    let text = body.json_text(app.value_body_bytes_max()).await?;
+    let operations = operations_of(&text)?;
+    if is_shared {
+        auth::charge_keys(&app.node, &caller, operations.len());
+    }
+
+    let batch =
+        Batch { app: &app, caller: &caller, query: &query, idempotency: &idempotency, is_shared, deadline };
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
     let mut pending: Vec<usize> = (0..operations.len()).collect();
@@ -224,6 +233,16 @@ async fn batch(
     }
 
     respond(results.into_values().collect(), &idempotency)
+}
+
+/// Returns the unparsed operations of a request body.
+pub(super) fn operations_of(text: &[u8]) -> Result<Vec<&RawValue>> {
+    let BatchBody { operations } = request_body::object(text)?;
+    if operations.len() > BATCH_OPERATIONS_MAX {
+        let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
+        return Err(Error::not_applied(ErrorKind::TooLarge, detail));
+    }
+    Ok(operations)
 }
 
 /// Builds the response. It is marked as stored (`X-Quorate-Stored`) if the batch has writes, and the
@@ -260,6 +279,9 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
     for (position, text) in texts.iter().enumerate() {
         if is_pending(position) || batch.idempotency.key.is_some() {
             let mut operation = parse(batch.app, batch.caller, batch.query, text);
+            if batch.is_shared && matches!(operation, Ok(BatchOperation::Write(..))) {
+                operation = Err(bad_request("with shared=true, every operation must be a get"));
+            }
             if let Err(error) = &mut operation {
                 explain_refusal(&batch.app.node, batch.caller, error);
             }
@@ -487,27 +509,30 @@ async fn execute_reads(
         }
     }
     let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
-    let found = match keyed {
-        Some(keyed) => keyed.read(reads).await,
-        None => batch.app.node.read_many(reads, batch.deadline).await,
+    let node = &batch.app.node;
+    let found: Vec<SharedResult> = match keyed {
+        Some(keyed) => keyed.read(reads).await.into_iter().map(Ok).collect(),
+        None if batch.is_shared => shared_reads::read(node, reads, batch.deadline).await,
+        None => node.read_many(reads, batch.deadline).await.into_iter().map(Ok).collect(),
     };
 
     let mut budget = YieldBudget::start();
     for (operation, found) in run.iter().zip(found) {
         let target = operation.target();
         let item = match found {
-            Ok(mut found) if is_preview => {
+            Ok(Ok(mut found)) if is_preview => {
                 let preview = found.entry.as_mut().map(Preview::take_from);
                 let meta = ResponseMeta::from_read(&found);
                 item(meta, response::from_read(target, &meta, found.entry.as_ref()), preview)
             }
-            Ok(found) if response::is_heavy(&found.entry) => {
+            Ok(Ok(found)) if response::is_heavy(&found.entry) => {
                 let target = target.clone();
                 let item = move || read_item(&target, ResponseMeta::from_read(&found), found.entry.as_ref());
                 quorate_primitives::blocking::compute(item).await
             }
-            Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
-            Err(error) => Err(error.without_outcome()),
+            Ok(Ok(found)) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
+            Ok(Err(error)) => Err(error.without_outcome()),
+            Err(reason) => to_raw_json(&Problem::send_alone(reason)),
         };
 
         results.push(item.map(|json| Executed { json, is_stored: None }));

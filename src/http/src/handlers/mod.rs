@@ -18,6 +18,7 @@ mod operations;
 mod raw;
 mod redis;
 mod scan;
+mod shared_reads;
 mod tokens;
 mod topology;
 mod txn;

@@ -79,6 +79,11 @@ pub(crate) fn charge_rate(node: &ClusterNode, caller: Option<&Caller>, access: R
     Ok(())
 }
 
+/// Charges a request that stands for one request for each of its keys. [`charge_rate`] has charged the first.
+pub(crate) fn charge_keys(node: &ClusterNode, caller: &Caller, keys: usize) {
+    node.authenticator().spend(caller, keys.saturating_sub(1), clock::boot_ns);
+}
+
 /// Names the caller's dead bindings in an error that denies it a permission.
 pub(crate) fn explain_refusal(node: &ClusterNode, caller: &Caller, error: &mut Error) {
     if error.kind == ErrorKind::Forbidden {

@@ -108,6 +108,12 @@ pub(crate) const CURSOR: Parameter = query(
     Pattern("^AQA[A-Za-z0-9_-]{7}[AEIMQUYcgkosw048]$", "AQAAAAAAAAE"),
 );
 pub(crate) const VALUES: Parameter = query("values", "`false`: keys only (default true)", FLAG);
+pub(crate) const SHARED: Parameter = query(
+    "shared",
+    "`true`: each operation is a `get` that stands for a `GET`, and is charged as one. A result with the status \
+     303 means that the client must send that `GET` itself",
+    FLAG,
+);
 pub(crate) const ONE_KEY: Parameter =
     query("key", "Only this key. Overrides `prefix`", Text(0, Some(KEY_BYTES_MAX)));
 pub(crate) const PROGRESS: Parameter = query(

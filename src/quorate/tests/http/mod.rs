@@ -23,6 +23,7 @@ mod rebalancing;
 mod redis;
 mod routing;
 mod scan;
+mod shared_reads;
 mod topology;
 mod ttl;
 mod txn;

@@ -173,6 +173,12 @@ impl ReadThrough<'_> {
         self.loaders.is_enabled.load(Relaxed) && self.loader_of(namespace).is_some()
     }
 
+    /// Returns whether a `GET` with this result would start a fetch, after a miss or for a refresh.
+    pub fn would_load(&self, namespace: NamespaceId, found: &ReadOk) -> bool {
+        self.loaders.is_enabled.load(Relaxed)
+            && self.loader_of(namespace).is_some_and(|loader| !found.is_fresh(refresh_window(&loader, found)))
+    }
+
     /// Enables or disables read-through, after the cluster metadata has changed.
     pub fn configure(&self, metadata: &ClusterMetadata) {
         let is_enabled = metadata.settings.values().any(|settings| settings.loader.is_some());
@@ -240,7 +246,7 @@ impl ReadThrough<'_> {
         }
 
         let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
-        let refresh = loader.settings.refresh().min(half_life(&found));
+        let refresh = refresh_window(&loader.settings, &found);
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         let mut first_read = Some(found);
 
@@ -384,12 +390,12 @@ impl ReadThrough<'_> {
     }
 }
 
-/// Returns half of the life of the value that a read has found, from its write to its expiry. A longer window
-/// for refreshes would let every read of a short-lived value fetch it again. After a miss the result is zero,
-/// because any value that the reader finds later is new.
-fn half_life(found: &ReadOk) -> Duration {
+/// Returns how long before its expiry the value that a read has found is refreshed. That is at most half of
+/// its life, because every read of a short-lived value would otherwise fetch it again. After a miss the
+/// result is zero, because any value that the reader finds later is new.
+fn refresh_window(loader: &LoaderSettings, found: &ReadOk) -> Duration {
     let life_ms = found.entry.as_ref().and_then(|entry| Some(entry.expiry_time?.ms_since(entry.modified_ms)));
-    Duration::from_millis(life_ms.unwrap_or(0) / 2)
+    loader.refresh().min(Duration::from_millis(life_ms.unwrap_or(0) / 2))
 }
 
 fn failed(why: &str) -> Error {
