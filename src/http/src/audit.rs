@@ -211,7 +211,7 @@ mod tests {
 
     /// The routes that are not audited, by operation id. The console's routes have only a path.
     const NOT_AUDITED: &str = "
-        / /console /console/ /console/index.html /console/{file} batch deleteBytes deleteEntry getBytes
+        / /console /console/ /console/index.html /console/{file} batch deleteBytes deleteEntry fills getBytes
         getEntry getLock listEvents listGroups listNamespaces listNodes listOperations listTokens listVoters
         live mergeStates metrics openapi patchEntry readStates ready redis redisPipeline redisTransaction
         releaseLock scan setBytes setEntry showBackupSchedule showBigKeys showCluster showClusterSlow

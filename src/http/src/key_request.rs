@@ -6,8 +6,6 @@
 //! the condition that a lock still has a given fencing token. It can also carry the token of a *fill
 //! lease*, the exclusive right to fetch a missing key from its origin.
 
-use std::time::Duration;
-
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
@@ -16,16 +14,16 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::errors::{invalid_value, nothing_written};
+use quorate_node::errors::nothing_written;
 use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, WriteOk};
 use quorate_primitives::key::Key;
-use quorate_state::command::{Command, Condition, Delete, Tags};
+use quorate_state::command::{Command, Condition, Tags};
 use quorate_state::map::ValuePart;
-use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::etag::EntityTags;
 use crate::extract::DataRequest;
+use crate::fill_lease::LeaseRequest;
 use crate::idempotency::Idempotency;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
@@ -110,6 +108,10 @@ impl KeyRequest {
         let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
         let data_path = key_path::parse_request(parts)?;
         Ok(Self { target: resolve_key(node, data_path.namespace, &data_path.key)?, query, deadline, caller })
+    }
+
+    fn lease<'a>(&'a self, app: &'a AppState) -> LeaseRequest<'a> {
+        LeaseRequest { node: &app.node, caller: &self.caller, target: &self.target, deadline: self.deadline }
     }
 
     fn declare(route: HttpRoute) -> HttpRoute {
@@ -260,12 +262,7 @@ impl KeyWrite {
             Command::Touch(touch) => return self.renew_lease(app, token, touch.ttl_ms).await,
             Command::Delete(_) => return self.renew_lease(app, token, 0).await,
             Command::Set(set) => {
-                self.request
-                    .caller
-                    .check_command(&command)
-                    .map_err(in_namespace(&self.request.target.namespace))?;
-                let written =
-                    app.node.fill_leases().write_filled(set.clone(), token, self.request.deadline).await?;
+                let written = self.request.lease(app).store(set.clone(), token).await?;
                 return respond_to_write(&self.request.target, &command, &written);
             }
             _ => {}
@@ -280,25 +277,12 @@ impl KeyWrite {
 
     /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.
     async fn renew_lease(self, app: &AppState, token: FillToken, ttl_ms: u64) -> ApiResult {
-        let key = &self.request.target.key;
-        let ttl = Duration::from_millis(ttl_ms);
-        if ttl > REQUEST_TIMEOUT_MAX {
-            let limit = REQUEST_TIMEOUT_MAX.as_millis();
-            let detail =
-                format!("ttl_ms is {ttl_ms}, but a fill lease lasts at most {limit} ms; renew it more often");
-            return Err(invalid_value(detail).into());
-        }
-        self.request
-            .caller
-            .check_key(if ttl_ms == 0 { "cache.release" } else { "cache.renew" }, KeyAccess::WRITE, key)
-            .map_err(in_namespace(&self.request.target.namespace))?;
-        let result = app.node.fill_leases().renew(key, token, ttl, self.request.deadline).await?;
+        let result = self.request.lease(app).renew(token, ttl_ms).await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
     pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, tags: Tags) -> ApiResult {
-        let condition = self.condition;
         if self.has_conditions() {
             return Err(bad_request(
                 "a PUT with `absent: true` (negative caching) cannot be combined with If-Match, \
@@ -306,13 +290,7 @@ impl KeyWrite {
             )
             .into());
         }
-        let command = Command::Delete(Delete { key: self.request.target.key.clone(), condition });
-        self.request.caller.check_command(&command).map_err(in_namespace(&self.request.target.namespace))?;
-        let result = app
-            .node
-            .fill_leases()
-            .write_absent(&self.request.target.key, ttl_ms, tags, self.fill, self.request.deadline)
-            .await?;
+        let result = self.request.lease(app).store_absent(ttl_ms, tags, self.fill).await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 }
@@ -361,12 +339,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
             None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
         },
         Some((fill, wait)) => {
-            // A fill lease blocks other readers, so it requires write permission.
-            request
-                .caller
-                .check_key("cache.get", KeyAccess::BOTH, &request.target.key)
-                .map_err(in_namespace(&request.target.namespace))?;
-            app.node.fill_leases().read_or_fill(read, fill, request.deadline + wait).await?
+            LeaseRequest { deadline: request.deadline + wait, ..request.lease(app) }.read(read, fill).await?
         }
     };
 

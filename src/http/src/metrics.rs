@@ -27,7 +27,7 @@ impl MeasuredOperation {
             _ if data && matches!(*method, Method::GET | Method::HEAD) => "read",
             _ if data && *method == Method::DELETE => "delete",
             _ if data => "write",
-            "/v1/batch" => "batch",
+            "/v1/batch" | "/v1/fills" => "batch",
             "/livez" | "/readyz" => "health",
             "/metrics" => "metrics",
             path if path.starts_with("/v1/cluster") || path.starts_with("/v1/operations") => "cluster",

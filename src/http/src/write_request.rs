@@ -55,6 +55,10 @@ pub(crate) struct OperationFields<'a> {
     pub(crate) if_version: Option<u64>,
     #[serde(deserialize_with = "non_null")]
     pub(crate) if_absent: Option<bool>,
+    #[serde(deserialize_with = "non_null")]
+    pub(crate) fill: Option<u64>,
+    #[serde(deserialize_with = "non_null")]
+    pub(crate) refresh_ms: Option<u64>,
 }
 
 /// Deserialises an optional field that must not be `null`. A `RawValue` keeps `null`, which distinguishes it
@@ -132,7 +136,11 @@ impl<'a> OperationFields<'a> {
         Ok(WriteOperation::Set(HttpValue { bytes, content: content.tagged(self.tags()?) }, expiry))
     }
 
-    fn tags(&self) -> Result<Tags> {
+    pub(crate) fn required_ttl_ms(&self) -> Result<u64> {
+        ttl::required(self.ttl_ms)
+    }
+
+    pub(crate) fn tags(&self) -> Result<Tags> {
         Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))
     }
 
@@ -239,7 +247,7 @@ impl<'a> OperationFields<'a> {
     }
 
     /// Returns the name of every field, and whether it is present.
-    fn fields(&self) -> [(&'static str, bool); 15] {
+    fn fields(&self) -> [(&'static str, bool); 17] {
         [
             ("op", self.op.is_some()),
             ("ns", self.ns.is_some()),
@@ -256,6 +264,8 @@ impl<'a> OperationFields<'a> {
             ("init", self.init.is_some()),
             ("if_version", self.if_version.is_some()),
             ("if_absent", self.if_absent.is_some()),
+            ("fill", self.fill.is_some()),
+            ("refresh_ms", self.refresh_ms.is_some()),
         ]
     }
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod batch;
 mod cluster;
+mod fills;
 mod groups;
 pub(crate) mod health;
 mod invalidate;
@@ -44,6 +45,7 @@ pub(crate) const TAGS: [Tag; 10] = [
             watch::routes,
             invalidate::routes,
             batch::routes,
+            fills::routes,
             txn::routes,
         ],
     ),

@@ -33,6 +33,7 @@ fn example(pattern: &str, method: &str) -> (String, &'static str) {
         ("/v1/batch", _) => {
             r#"{"operations":[{"op":"get","key":"user:1"},{"op":"set","key":"user:1","value":1}]}"#
         }
+        ("/v1/fills", _) => r#"{"operations":[{"op":"acquire","key":"user:1","ttl_ms":1}]}"#,
         ("/v1/invalidate", _) => r#"{"prefix":"user:"}"#,
         ("/v1/mirror/{ns}/states", _) => r#"{"keys":[{"key_b64":"YQ=="}]}"#,
         ("/v1/txn", _) => {
@@ -60,7 +61,7 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
         RouteAccess::Commands => {
             (&["~user:* +@all -@admin db=default"], vec!["~other:* +@all -@admin db=default", "admin"])
         }
-        RouteAccess::Keys if matches!(pattern, "/v1/batch" | "/v1/txn") => {
+        RouteAccess::Keys if matches!(pattern, "/v1/batch" | "/v1/fills" | "/v1/txn") => {
             (&["~user:* +@all -@admin db=default"], vec!["~other:* +@all -@admin db=default", "admin"])
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") && (reads || pattern.ends_with("/states")) => {

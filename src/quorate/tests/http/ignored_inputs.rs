@@ -53,6 +53,7 @@ impl Example {
             ("/v1/locks/{ns}/{name}", _) => json!({"owner": "a", "ttl_ms": 600_000}),
             ("/v1/invalidate", _) => json!({"prefix": "k"}),
             ("/v1/batch", _) => json!({"operations": set}),
+            ("/v1/fills", _) => json!({"operations": [{"op": "acquire", "key": "k", "ttl_ms": 1}]}),
             ("/v1/txn", _) => json!({"then": set, "else": set}),
             ("/v1/redis", _) => json!(["DEL", "k"]),
             ("/v1/redis/pipeline" | "/v1/redis/multi-exec", _) => json!([["DEL", "k"]]),
@@ -169,7 +170,8 @@ async fn headers_of_proxies_do_not_prevent_writes() {
     let client = cluster.client(0);
     for (route, pattern) in routes_and_patterns() {
         let is_binary = pattern.starts_with("/v1/import") || pattern.starts_with("/v1/mirror");
-        if !matches!(route.access(), RouteAccess::Keys | RouteAccess::Commands) || is_binary {
+        let needs_token = pattern == "/v1/fills";
+        if !matches!(route.access(), RouteAccess::Keys | RouteAccess::Commands) || is_binary || needs_token {
             continue;
         }
         for method in route.methods().filter(|method| !matches!(*method, "GET" | "HEAD")) {

@@ -7,6 +7,7 @@ mod conditional_requests;
 mod connections;
 mod csrf;
 mod fill_lease;
+mod fills;
 mod health;
 mod idempotency;
 mod ignored_inputs;

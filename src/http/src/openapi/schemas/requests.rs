@@ -1,5 +1,6 @@
 //! JSON schemas of the request bodies of key operations.
 
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,9 +16,11 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
     set["dependentSchemas"] = typed_value();
 
     let operations = array(reference("KeyOperation"), "Independent operations, each of which may fail alone");
+    let fills = array(reference("FillOperation"), "Independent operations on the fill leases of keys");
     let keys = array(mirrored_key(), "The keys whose states (entry or deletion) are requested");
     let mut all = vec![
         ("BatchBody", closed(&["operations"], json!({ "operations": operations }), &[])),
+        ("FillsBody", closed(&["operations"], json!({ "operations": fills }), &[])),
         ("Comparison", comparison()),
         ("TxnBody", txn()),
         ("InvalidateBody", invalidation()),
@@ -29,6 +32,7 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
         ("SetBody", vec![("ValueBody", set), ("AbsentBody", absent())]),
         ("PatchBody", patches.zip(edits().map(|edit| edit.as_body())).collect()),
         ("KeyOperation", key_operations()),
+        ("FillOperation", fill_operations()),
     ] {
         // Generated clients take the names of their types from those of the variants.
         let references: Vec<_> = variants.iter().map(|(name, _)| reference(name)).collect();
@@ -115,6 +119,26 @@ fn edits() -> [Edit; 4] {
         Edit { pairs: &[ONE_VALUE], ..Edit::new("append", suffix) },
         Edit { required: &["ttl_ms"], ..Edit::new("touch", json!({ "ttl_ms": given })) },
         Edit::new("persist", json!({})),
+    ]
+}
+
+fn fill_operations() -> Vec<(&'static str, Value)> {
+    let token = || json!({ "fill": count("The fill token") });
+    let lease_ttl = json!({ "ttl_ms": { "type": "integer", "minimum": 1, "maximum": REQUEST_TIMEOUT_MAX.as_millis(), "description": "The duration of the lease, in milliseconds" } });
+    let refresh = json!({ "refresh_ms": count("Also grant the lease if the key expires within this time") });
+    let absent_ttl = json!({ "ttl_ms": absent()["properties"]["ttl_ms"] });
+    let operation = |op, required, own: &[Value], pairs| {
+        Edit { op, required, own: fields(own), pairs }.as_batch_operation()
+    };
+
+    let mut set = operation("set", &["fill"], &[token(), content(), ttl_field(), tags()], &[ONE_VALUE]);
+    set["dependentSchemas"] = typed_value();
+    vec![
+        ("AcquireFill", operation("acquire", &["ttl_ms"], &[lease_ttl.clone(), refresh], &[])),
+        ("SetFill", set),
+        ("AbsentFill", operation("absent", &["fill", "ttl_ms"], &[token(), absent_ttl, tags()], &[])),
+        ("RenewFill", operation("renew", &["fill", "ttl_ms"], &[token(), lease_ttl], &[])),
+        ("ReleaseFill", operation("release", &["fill"], &[token()], &[])),
     ]
 }
 

@@ -7,8 +7,10 @@ use super::{
 };
 
 /// Returns the JSON schemas of response bodies, with their names.
-pub(super) fn all() -> [(&'static str, Value); 9] {
+pub(super) fn all() -> [(&'static str, Value); 11] {
     let results = array(reference("Result"), "One result for each operation, in the order of the request");
+    let fill = json!({ "anyOf": [reference("FillDone"), reference("Problem")] });
+    let fills = array(fill, "One result for each operation, in the order of the request");
     [
         ("Entry", entry()),
         ("Row", row()),
@@ -19,6 +21,8 @@ pub(super) fn all() -> [(&'static str, Value); 9] {
         ("Result", json!({ "anyOf": [reference("Success"), reference("Problem")] })),
         ("BatchResults", object(&["results"], json!({ "results": results }), &[])),
         ("TxnResults", txn_results()),
+        ("FillDone", fill_done()),
+        ("FillsResults", object(&["results"], json!({ "results": fills }), &[])),
     ]
 }
 
@@ -96,6 +100,17 @@ fn success() -> Value {
         fields(&[deleted, written, entry, meta]),
         &[],
     )
+}
+
+fn fill_done() -> Value {
+    let lease = "For `acquire`: the lease was `granted`, or is `busy` with another client, or is needless because \
+                 the key is `fresh` or is cached as `absent`";
+    let own = json!({
+        "status": { "type": "integer", "enum": [200], "description": "The HTTP status of this operation" },
+        "lease": { "type": "string", "enum": ["granted", "busy", "fresh", "absent"], "description": lease },
+        "fill": count("The fill token, if the lease was granted"),
+    });
+    object(&["status"], own, &[])
 }
 
 fn txn_results() -> Value {
