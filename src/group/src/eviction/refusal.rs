@@ -130,12 +130,17 @@ impl GroupQuotas {
             return None;
         };
 
+        // A policy that may evict any key leaves only the locks, so another policy would not help.
+        let advice = if own.eviction.can_evict(false) {
+            "no policy evicts a distributed lock".to_owned()
+        } else {
+            eviction_advice("NAME")
+        };
         Some(format!(
             "the namespace has {used} {unit} in this group, whose share of the quota is {max}, and its eviction \
              policy {} finds no key to evict; raise the quota with `quorate namespace set NAME --{setting}`, or \
-             delete keys; {} (over HTTP: PATCH /v1/namespaces/NAME)",
+             delete keys; {advice} (over HTTP: PATCH /v1/namespaces/NAME)",
             own.eviction.redis_name(),
-            eviction_advice("NAME")
         ))
     }
 }
