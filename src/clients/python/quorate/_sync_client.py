@@ -121,6 +121,14 @@ class Client(BaseCache):
         entry = self._driver.run(api.get(self._transport, key, timeout, consistency))
         return entry and self._values.decode_entry(entry)
 
+    def _get_value(self, key: Key, default: object = None, *, timeout: Duration | None = None) -> Any:
+        """For Django's backend: the stored value, which travels without base64. No serializer is applied."""
+        return self._driver.run(api.get_value(self._transport, key, default, timeout))
+
+    def _get_metadata(self, key: Key, *, timeout: Duration | None = None) -> Entry | None:
+        """For Django's backend: like `get`, but the value is not downloaded, and `Entry.value` has no meaning."""
+        return self._driver.run(api.get_metadata(self._transport, key, timeout))
+
     def set(
         self,
         key: Key,

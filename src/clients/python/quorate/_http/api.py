@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from time import monotonic
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, Literal, NamedTuple, TypeVar, cast, get_args
 from urllib.parse import quote
 
 from .._errors import Error, Refused, Timeout
@@ -73,11 +73,17 @@ def _consistency_query(consistency: Consistency | None) -> str:
 
 
 def key_request(
-    transport: Transport, method: str, key: Key, parse: Callable[[Response], T], timeout: Duration | None = None
+    transport: Transport,
+    method: str,
+    key: Key,
+    parse: Callable[[Response], T],
+    timeout: Duration | None = None,
+    *,
+    view: Literal["kv", "raw"] = "kv",
 ) -> Request[T]:
     data = encoding.key_bytes(key)
     segment, headers = encoding.key_location(data)
-    path = f"/v1/kv/{transport.options.namespace_segment}/{segment}"
+    path = f"/v1/{view}/{transport.options.namespace_segment}/{segment}"
     is_read = method == "GET"
     kind = Kind.READ if is_read else Kind.WRITE
     return Request(
@@ -103,6 +109,42 @@ async def get(
     return (await transport.send(request)).value
 
 
+async def get_value(transport: Transport, key: Key, default: object, timeout: Duration | None = None) -> Any:
+    """Reads only the value of a key, without base64. `get` cannot, because a raw response has no tags or exact TTL."""
+
+    def parse(response: Response) -> Any:
+        return default if response.status == 404 else encoding.read_raw_value(response)
+
+    return (await transport.send(key_request(transport, "GET", key, parse, timeout, view="raw"))).value
+
+
+async def get_metadata(transport: Transport, key: Key, timeout: Duration | None = None) -> Entry | None:
+    """Reads an entry without downloading its value. The entry's `value` has no meaning."""
+    [result] = await batch(transport, [Get(key)], timeout, query="&values=false")
+    if isinstance(result, Error):
+        raise result
+    return cast(Entry | None, result)
+
+
+def _write_request(
+    transport: Transport, operation: Put | Delete | Increment | Touch, timeout: Duration | None
+) -> Request[Any]:
+    def parse(response: Response) -> Any:
+        return encoding.read_success(operation, response.json())
+
+    if isinstance(operation, Put) and (query := encoding.raw_query(operation)) is not None:
+        request = key_request(transport, "PUT", operation.key, parse, timeout, view="raw")
+        request.target += query
+        request.body, request.content_type = bytes(operation.value), "application/octet-stream"
+        return request
+
+    method = {Put: "PUT", Delete: "DELETE"}.get(type(operation), "PATCH")
+    request = key_request(transport, method, operation.key, parse, timeout)
+    if not isinstance(operation, Delete):
+        request.body = encoding.to_json(encoding.body_fields(operation))
+    return request
+
+
 async def write(
     transport: Transport,
     operation: Put | Delete | Increment | Touch,
@@ -113,12 +155,7 @@ async def write(
     if fence is not None and isinstance(operation, Put) and operation.ttl is None:
         operation = replace(operation, keep_ttl=True)
 
-    method = {Put: "PUT", Delete: "DELETE"}.get(type(operation), "PATCH")
-    request = key_request(
-        transport, method, operation.key, lambda response: encoding.read_success(operation, response.json()), timeout
-    )
-    if not isinstance(operation, Delete):
-        request.body = encoding.to_json(encoding.body_fields(operation))
+    request = _write_request(transport, operation, timeout)
     if fence is not None:
         request.headers |= fence.headers(transport.options.namespace)
 
@@ -161,13 +198,15 @@ async def batch(
     operations: list[Operation],
     timeout: Duration | None = None,
     consistency: Consistency | None = None,
+    *,
+    query: str = "",
 ) -> list[Result]:
     if not operations:
         return []
 
     results = BatchResults(operations, on_expired=transport.clock.reset)
     fields = [encoding.operation_fields(operation, transport.options.namespace) for operation in operations]
-    path = hedged_target(transport, "/v1/batch", _consistency_query(consistency), timeout)
+    path = hedged_target(transport, "/v1/batch", query + _consistency_query(consistency), timeout)
     request = Request(_kind_of(operations), "POST", path, results.add, timeout=timeout)
     request.body = encoding.to_json({"operations": fields})
     request.key = encoding.key_bytes(operations[0].key)

@@ -125,7 +125,7 @@ class Attempt:
         for name, value in request.headers.items():
             head += f"{name}: {value}\r\n"
         if request.body is not None:
-            head += f"Content-Type: application/json\r\nContent-Length: {len(request.body)}\r\n"
+            head += f"Content-Type: {request.content_type}\r\nContent-Length: {len(request.body)}\r\n"
         # A node of another cluster refuses a request with this header. A probe that reads the id must not have it.
         if origin.cluster_id is not None and self.endpoint.is_usable:
             head += f"X-Quorate-Cluster-Id: {origin.cluster_id}\r\n"

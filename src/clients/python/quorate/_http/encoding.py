@@ -1,5 +1,6 @@
 """The representation of keys, values and operations in the HTTP API."""
 
+import contextlib
 import json
 import math
 import re
@@ -12,10 +13,12 @@ from .._errors import Refused
 from .._options import Duration, Key, check_dict_keys, checked_key, distinct_tags, milliseconds
 from .._types import Compare, Delete, Entry, Get, Increment, Operation, Result, Set, Touch, Written
 from . import refusals
+from .messages import Response
 
 _PATH_KEY = re.compile(rb"[ -.0-~]{1,1024}")  # Printable ASCII, except `/`.
 _NODE_SECONDS_MAX = 60
 _TTL_SECONDS_MAX = 100 * 365 * 86_400
+_RAW_BYTES_MIN = 1024  # Below this size, base64 costs next to nothing.
 _encoder = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
 
 
@@ -84,6 +87,21 @@ def read_value(fields: Any) -> Any:
     return value.encode() if isinstance(value, str) and "content_type" in fields else value
 
 
+def read_raw_value(response: Response) -> Any:
+    """Returns the value in a response of `/v1/raw`, as `read_value` would have returned it."""
+    if "x-quorate-group" not in response.headers:  # Any body is a valid value, even the page of a misrouting proxy.
+        raise ValueError("the response is not from a node")
+
+    # A JSON string is stored as JSON only if it was written as bytes with that content type.
+    content_type = response.headers["content-type"]
+    if content_type == "application/json" and not response.body.lstrip().startswith(b'"'):
+        return response.json()
+    if content_type == "text/plain; charset=utf-8":
+        with contextlib.suppress(UnicodeDecodeError):
+            return response.body.decode()
+    return response.body
+
+
 class ValueSerializer:
     """The serializer of loads and locks over HTTP. Its data is a JSON object with the fields of a value."""
 
@@ -111,6 +129,20 @@ def _ttl_fields(ttl: Duration | None) -> dict[str, Any]:
     if ttl is None:
         return {}
     return {"ttl_ms": None if ttl == math.inf else milliseconds("ttl", ttl, most=_TTL_SECONDS_MAX)}
+
+
+def raw_query(operation: Put) -> str | None:
+    """Returns the query with which `/v1/raw` stores large bytes without base64, or None if the write needs JSON.
+
+    That route cannot set tags, keep a TTL, or override the namespace's default TTL with "never".
+    """
+    if not isinstance(operation.value, (bytes, bytearray, memoryview)) or len(operation.value) < _RAW_BYTES_MIN:
+        return None
+    # Tags may be an iterator, which only `body_fields` may consume.
+    has_tags = not isinstance(operation.tags, (tuple, list, set, frozenset)) or bool(operation.tags)
+    if has_tags or operation.keep_ttl or operation.ttl == math.inf:
+        return None
+    return "" if operation.ttl is None else f"&ttl={_ttl_fields(operation.ttl)['ttl_ms']}ms"
 
 
 def body_fields(operation: Set | Increment | Touch) -> dict[str, Any]:

@@ -65,6 +65,7 @@ class Request(Generic[T]):
     parse: Callable[[Response], T]  # It gets a success. An error in MALFORMED makes that a lost response.
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes | None = None
+    content_type: str = "application/json"
     key: bytes | None = None  # With discovery, the slot of this key decides the order of the endpoints.
     wait: float = 0  # The seconds for which the request may wait at the node on purpose.
     accepts_miss: bool = False  # Whether `parse` also gets the 404 of a missing key.
