@@ -20,10 +20,10 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: lints, cache: lints, steps: format|scripts|collect|glossary|clippy|rustdoc}
+          - {name: lints, cache: lints, steps: format|scripts|collect|glossary|go|clippy|rustdoc}
           - name: tests
             cache: tests
-            steps: build|test|shared-build|book-examples|system-calls|proxies-and-clients|http-clients
+            steps: build|test|shared-build|book-examples|system-calls|proxies-and-clients|client-packages|http-clients
           - {name: slow tests, cache: tests, steps: slow-tests}
     uses: ./.github/workflows/checks.yml
     with:
