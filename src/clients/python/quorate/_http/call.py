@@ -67,6 +67,7 @@ class Call(Generic[T]):
         self._started_at = monotonic()
         self._deadline = deadline
         self._hedge_delay = transport.options.call_hedge_delay(request.timeout)
+        self._quick_calls = None if request.wait or request.is_background else transport.quick_calls.get(request.kind)
 
         self._in_flight: list[Attempt] = []
         self._is_resolving = False  # Whether a lookup in flight may provide the endpoint for the next attempt.
@@ -86,6 +87,7 @@ class Call(Generic[T]):
     async def run_at(self, endpoint: Endpoint, silence_max: float = math.inf) -> Reply[T]:
         """Sends only one attempt, and fails if it is silent for `silence_max`."""
         self._may_send = False
+        self._quick_calls = None
         return await self._run(None, endpoint, silence_max)
 
     async def _run(self, waiter: Waiter | None, only: Endpoint | None, silence_max: float) -> Reply[T]:
@@ -221,7 +223,9 @@ class Call(Generic[T]):
         silent_from = -math.inf
         for attempt in self._in_flight:
             silent_from = max(silent_from, attempt.silent_from)
-        return silent_from + self._hedge_delay
+        if self._quick_calls is None or self._hedges:
+            return silent_from + self._hedge_delay
+        return silent_from + self._quick_calls.first_hedge_delay(self._hedge_delay)
 
     def _hedge(self, now: float, endpoint: Endpoint) -> bool:
         """Sends a hedge and returns True, if the budget allows it."""
@@ -313,11 +317,16 @@ class Call(Generic[T]):
 
         if refusal is None or self._is_expected(refusal, response):
             reply = self._parse(endpoint, response)
-            if reply is not None and has_overtaken:
-                self._refund_hedges(attempt)
+            if reply is not None:
+                self._record_duration(attempt, response)
+                if has_overtaken:
+                    self._refund_hedges(attempt)
             return reply
 
-        if response.headers.get("x-quorate-stored") == "true":
+        is_stored = response.headers.get("x-quorate-stored") == "true"
+        if is_stored or not isinstance(refusal, TransientRefusal):
+            self._record_duration(attempt, response)
+        if is_stored:
             if has_overtaken:
                 self._refund_hedges(attempt)
             raise refusal
@@ -340,6 +349,10 @@ class Call(Generic[T]):
             reason = f"{endpoint.label}: the response is malformed ({type(error).__name__})"
             self._record_no_response(endpoint, NoResponse(Fault.LOST, reason))
         return None
+
+    def _record_duration(self, attempt: Attempt, final: Response) -> None:
+        if attempt.is_first and self._quick_calls is not None:
+            self._quick_calls.record(final.seconds)
 
     def _refund_hedges(self, winner: Attempt) -> None:
         """Refunds the budget after an attempt has overtaken an earlier one that is still silent.

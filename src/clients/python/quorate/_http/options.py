@@ -34,7 +34,9 @@ class ClientOptions(LoadOptions, total=False):
     timeout: Duration
     """The time for a call, with all its attempts: 5 seconds by default."""
     hedge_delay: Duration
-    """The silence after which a call also tries another endpoint: 0.3 seconds by default."""
+    """The silence after which a call also tries another endpoint. By default it is 0.3 seconds, and 0.08 seconds for a
+    call's first hedge while the recent calls were quick. A delay that is set here stays fixed.
+    """
     max_connections: int
     """The most connections to one endpoint: 64 by default. Further calls wait for one of them."""
     discovery: bool
@@ -93,6 +95,7 @@ class HttpOptions:
 
         self.timeout = milliseconds("timeout", options.get("timeout", 5)) / 1000
         self.hedge_delay = milliseconds("hedge_delay", options.get("hedge_delay", 0.3)) / 1000
+        self.is_hedge_delay_fixed = "hedge_delay" in options
         self.max_connections = options.get("max_connections", 64)
         if not isinstance(self.max_connections, int) or isinstance(self.max_connections, bool):
             raise TypeError(f"invalid max_connections {self.max_connections!r}: expected an int")

@@ -25,6 +25,7 @@ from .endpoints import Endpoint, Origin
 from .hosts import Host
 from .messages import Kind, Request, Response
 from .options import HttpOptions
+from .quick_calls import QuickCalls
 from .schedule import Schedule
 
 T = TypeVar("T")
@@ -58,6 +59,9 @@ class Transport:
         self.options = options
         self.driver = driver
         self.clock = ClusterClock()
+        # Reads and writes count separately, because only writes wait for the disks.
+        kinds = () if options.is_hedge_delay_fixed else (Kind.READ, Kind.WRITE)
+        self.quick_calls = {kind: QuickCalls() for kind in kinds}
         self.is_closed = False
         self._reset()
 
