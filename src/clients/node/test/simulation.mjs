@@ -19,6 +19,8 @@ export class Simulation {
   lookups = [];
   /** The behaviour of an address: `paused` accepts requests, `partitioned` ends no dial, and `dead` refuses it. */
   faults = {};
+  /** Returns the time that a node without a fault takes for a request. */
+  latencyMs = () => 0;
   /** The result of a lookup: `{ addresses, delayMs }`. It fails if there are no addresses. */
   names = {};
   timers = new Set();
@@ -94,7 +96,11 @@ export class Simulation {
     const write = (chunk, _, done) => {
       const [head, path] = /^[A-Z]+ (\S+) HTTP.*/s.exec(chunk) ?? [];
       if (head) this.requests.push({ at: this.now, address, path, head, socket, respond });
-      if (head && !this.faults[address]) setImmediate(respond);
+      if (head && !this.faults[address]) {
+        const latencyMs = this.latencyMs(this.requests.at(-1));
+        if (latencyMs > 0) this.#setTimer(() => socket.destroyed || respond(), latencyMs);
+        else setImmediate(respond);
+      }
       done();
     };
 

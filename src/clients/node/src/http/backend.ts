@@ -170,8 +170,7 @@ export class HttpBackend implements Backend {
     // A renewal or a release that waited in the queue could come too late. The fill itself is an ordinary write.
     message.isExempt = method !== "PUT";
 
-    // A request with a fill token needs no idempotency key, so it is sent like a read.
-    const reply = await this.dispatcher.read(message, this.dispatcher.limits());
+    const reply = await this.dispatcher.writeWithFillToken(message, this.dispatcher.limits());
     if (problemType(reply.response) === "version-mismatch") return false;
 
     bodyOf(reply);

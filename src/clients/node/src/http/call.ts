@@ -11,6 +11,7 @@ import type { ClusterClock } from "./clock.js";
 import type { Connections, Request } from "./connections.js";
 import type { Endpoint } from "./endpoint.js";
 import { checkHealth } from "./health.js";
+import type { QuickCalls } from "./quick-calls.js";
 import { isStored, isSuccess, outcomeOf, problemType, retryAfterMs } from "./response.js";
 import type { Response, Result } from "./response.js";
 import type { Service } from "./service.js";
@@ -60,6 +61,8 @@ export interface Plan extends Limits, Route {
   outlivesClose?: boolean | undefined;
   /** The time for which the server may wait on purpose. */
   waitMs?: number | undefined;
+  /** The counter of the call's kind. Without one, the call neither counts nor hedges early after quick calls. */
+  quickCalls?: QuickCalls | undefined;
   /**
    * Examines a response before the general rules. It returns true to end the call with the response, a list of
    * transient failures to retry, or undefined to leave it to the general rules.
@@ -198,8 +201,14 @@ export class Call {
     }
 
     if (unhedged) return this.#failAt(silentSince + (unhedged.silenceMaxMs ?? Infinity), now);
-    if (now < silentSince + this.#hedgeDelayMs) return this.#wakeAt(silentSince + this.#hedgeDelayMs, now);
+    const hedgeAt = silentSince + this.#nextHedgeDelayMs();
+    if (now < hedgeAt) return this.#wakeAt(hedgeAt, now);
     this.#hedge(now);
+  }
+
+  #nextHedgeDelayMs(): number {
+    const { quickCalls } = this.plan;
+    return quickCalls && this.#hedges === 0 ? quickCalls.firstHedgeDelayMs(this.#hedgeDelayMs) : this.#hedgeDelayMs;
   }
 
   /** Sends the first attempt or a retry, or waits until that is allowed. */
@@ -406,7 +415,10 @@ export class Call {
 
     const verdict = isForeign ? undefined : this.plan.examine?.(response);
     if (Array.isArray(verdict)) return this.#scheduleRetry(verdict, endpoint);
-    if (verdict || isSuccess(response) || isStored(response)) return this.#succeed(response, hasOvertaken);
+
+    const isSettled = verdict || isSuccess(response) || isStored(response);
+    if (attempt.kind === "first" && (isSettled || !mayRetry)) this.plan.quickCalls?.record(response.durationMs);
+    if (isSettled) return this.#succeed(response, hasOvertaken);
 
     // The first refusal that is not transient is the call's error, whatever the other attempts report.
     this.#mayBeApplied ||= outcomeOf(response) === "unknown";
@@ -467,7 +479,7 @@ export class Call {
   #wakeAt(time: number, now: number): void {
     // Leaving the queue, or the first bytes of a response, can move an attempt's `silentSince` from the future to the
     // present. While attempts are in flight, the state is therefore checked once in each hedge delay.
-    const latest = this.#inFlight.length > 0 ? now + this.#hedgeDelayMs : Infinity;
+    const latest = this.#inFlight.length > 0 ? now + this.#nextHedgeDelayMs() : Infinity;
     this.#timer = new SilenceTimer(Math.min(time, latest, this.#deadline()), this.#wake);
     if (this.plan.request.isBackground) this.#timer.unref();
   }

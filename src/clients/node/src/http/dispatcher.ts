@@ -10,6 +10,7 @@ import { Connections, type Request } from "./connections.js";
 import { Discovery } from "./discovery.js";
 import type { Endpoint } from "./endpoint.js";
 import { SharedProbe } from "./probe.js";
+import { QuickCalls } from "./quick-calls.js";
 import { type Body, isSuccess, problemError, type Response } from "./response.js";
 import { Service } from "./service.js";
 import { secureContext } from "./tls.js";
@@ -60,6 +61,8 @@ export class Dispatcher {
   readonly #given: Service[];
   readonly #shared: Shared;
   readonly #discovery: Discovery | undefined;
+  /** Reads and writes count separately, because only writes wait for the disks. Unset if the hedge delay is fixed. */
+  readonly #quickCalls: Record<"read" | "write", QuickCalls> | undefined;
   readonly #pendingReleases = new Set<Promise<unknown>>();
   #latestProbe: SharedProbe | undefined;
 
@@ -88,6 +91,7 @@ export class Dispatcher {
     });
     const budget = new HedgeBudget(hedgeDelayMs);
     this.#shared = { connections, budget, clock: new ClusterClock(), onAttempt: options.onAttempt };
+    if (options.hedgeDelayMs === undefined) this.#quickCalls = { read: new QuickCalls(), write: new QuickCalls() };
     this.#given = given.map((url) => new Service(url, connections));
     if (flag("discovery", options.discovery ?? false)) {
       this.#discovery = new Discovery(this.#shared, this.#given, timeoutMs);
@@ -115,12 +119,17 @@ export class Dispatcher {
     return { method, key, path: `${this.path("kv")}/${segment}`, headers: { ...headers, ...extraHeaders } };
   }
 
-  /**
-   * Sends a hedged call without an idempotency key: a read, or a request with a fill token, which identifies the
-   * exclusive right to load a missing key. The write with that token succeeds only once, so it is safe to repeat.
-   */
+  /** Sends a hedged read. */
   read(message: Message, limits: Limits): Promise<Reply> {
-    return execute(this.#shared, this.#plan(message, limits));
+    return execute(this.#shared, this.#plan(message, limits, this.#quickCalls?.read));
+  }
+
+  /**
+   * Sends a hedged write with a fill token, which identifies the exclusive right to load a missing key. It needs no
+   * idempotency key, because it succeeds only once.
+   */
+  writeWithFillToken(message: Message, limits: Limits): Promise<Reply> {
+    return execute(this.#shared, this.#plan(message, limits, this.#quickCalls?.write));
   }
 
   /**
@@ -130,7 +139,7 @@ export class Dispatcher {
   async write(message: Message, limits: Limits): Promise<Reply> {
     const timeoutMs = Math.min(limits.timeoutMs, WRITE_TIMEOUT_MAX_MS);
     const deadline = limits.deadline - (limits.timeoutMs - timeoutMs) + (message.waitMs ?? 0);
-    const plan = this.#plan(message, { timeoutMs, deadline, signal: limits.signal });
+    const plan = this.#plan(message, { timeoutMs, deadline, signal: limits.signal }, this.#quickCalls?.write);
     plan.isWrite = true;
 
     let clusterDeadline = this.#shared.clock.at(deadline);
@@ -207,7 +216,7 @@ export class Dispatcher {
   }
 
   /** Copies the fields one by one, because spreading objects of many shapes is a large share of a call's CPU time. */
-  #plan(message: Message, { deadline, timeoutMs, signal }: Limits): Plan {
+  #plan(message: Message, { deadline, timeoutMs, signal }: Limits, ofKind?: QuickCalls): Plan {
     const { method, headers, query, body, expects, progressMs, key, waitMs, examine, outlivesClose } = message;
 
     const serverTimeoutMs = Math.ceil(timeoutMs * (message.timeoutShare ?? SERVER_TIMEOUT_SHARE));
@@ -221,7 +230,9 @@ export class Dispatcher {
     const isExempt = message.isExempt || Boolean(waitMs) || progressMs !== undefined;
     const encoded = body && Buffer.from(stringifyJson(body));
     const request = { method, path, headers, body: encoded, expects, progressMs, isExempt };
-    return { deadline, timeoutMs, signal, request, services: this.#servicesFor(key), waitMs, examine, outlivesClose };
+    const services = this.#servicesFor(key);
+    const quickCalls = waitMs || progressMs !== undefined ? undefined : ofKind;
+    return { deadline, timeoutMs, signal, request, services, waitMs, examine, outlivesClose, quickCalls };
   }
 
   #servicesFor(key?: Buffer): Service[] {

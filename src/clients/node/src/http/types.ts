@@ -36,7 +36,8 @@ export interface ClientOptions extends LoaderOptions {
   timeoutMs?: number | undefined;
   /**
    * The silence after which a call sends another attempt, and after which an endpoint is avoided. A short call hedges
-   * after a third of its timeout. Raise it for round trips above 100 ms. Default: 300 ms.
+   * after a third of its timeout. Raise it for round trips above 100 ms. Default: 300 ms, and 80 ms for a call's first
+   * hedge while the recent calls were quick. A delay that is set here stays fixed.
    */
   hedgeDelayMs?: number | undefined;
   /**
