@@ -24,9 +24,9 @@ import (
 // The fraction of calls that are writes.
 const writeShare = 0.1
 
-// A hedge is a further attempt that the client sends when a call has had no response for this long, which
-// is the default. The client does not report its hedges, but only a slower call can have had one.
-const hedgeDelayMs = 300
+// A hedge is a further attempt that the client sends when a call has had no response. By default, that takes
+// at least this long, so only a slower call can have had one.
+const hedgeDelayMs = 80
 
 // The heap is small, so with Go's default of 100 the collector would take CPU time that the servers need.
 const garbagePercent = 800

@@ -22,6 +22,7 @@ type call struct {
 	client  *Client
 	request *request
 	timing
+	quickCalls *quickCalls
 
 	// hosts is the order of preference, and targets has their current endpoints. favorite precedes that order.
 	hosts    []*host
@@ -67,6 +68,7 @@ type call struct {
 func (c *Client) newCall(r *request, times timing) *call {
 	created := &call{
 		client: c, request: r, timing: times, ended: make(chan *attempt), wake: newSignal(), needed: AttemptFirst,
+		quickCalls: c.quickCallsOf(r),
 	}
 	if r.endpoints == nil {
 		created.hosts = c.preference(r.routingKey)
@@ -203,6 +205,11 @@ func (c *call) recordWithdrawal(a *attempt) {
 
 // handleSilence hedges if all attempts have been silent for long enough. Its results are those of advance.
 func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
+	delay := c.hedgeDelay
+	if c.hedges == 0 {
+		delay = c.quickCalls.firstHedgeDelay(delay)
+	}
+
 	// The time in a queue is not silence. The call only needs to notice when that endpoint becomes avoided.
 	for _, a := range c.inFlight {
 		if a.startedAt().IsZero() {
@@ -219,7 +226,7 @@ func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
 		return c.deadline, true
 	}
 
-	if due := c.silentSince().Add(c.hedgeDelay); now.Before(due) {
+	if due := c.silentSince().Add(delay); now.Before(due) {
 		return due, true
 	}
 	c.client.startBackgroundWork(now)
@@ -355,8 +362,12 @@ func (c *call) settles(a *attempt) bool {
 
 	if !c.isFinal(response) {
 		c.recordRefusal(a.target, response)
+		if !response.refusal.transient {
+			c.recordDuration(a)
+		}
 		return false
 	}
+	c.recordDuration(a)
 
 	// If an earlier attempt is still silent, only its node was at fault, and the cluster is not slow. The hedges
 	// have then added no load, so the budget is refunded.
@@ -366,6 +377,13 @@ func (c *call) settles(a *attempt) bool {
 		c.client.budget.refund(c.hedges)
 	}
 	return true
+}
+
+// recordDuration counts the call as quick or slow, after the response to this attempt has decided its result.
+func (c *call) recordDuration(a *attempt) {
+	if a.kind == AttemptFirst {
+		c.quickCalls.record(a.lastBytesAt().Sub(a.startedAt()))
+	}
 }
 
 // isFinal reports whether a response settles the call. If it does not, the response has a refusal afterwards.

@@ -23,7 +23,8 @@ type Options struct {
 	// Timeout is the time for a call, with all its attempts. The default is 5 seconds. An earlier deadline of the
 	// context shortens it, and WithCallTimeout replaces it.
 	Timeout time.Duration
-	// HedgeDelay is the silence after which a call sends another attempt. The default is 300 ms. Raise it if the
+	// HedgeDelay is the silence after which a call sends another attempt. The default is 300 ms, and 80 ms for a
+	// call's first hedge while the recent calls were quick. A delay that is set here stays fixed. Raise it if the
 	// round trip to the cluster is longer than 100 ms. A short call hedges after a third of its time instead.
 	HedgeDelay time.Duration
 	// VoterTimeout replaces Timeout for AddVoter and RemoveVoter. The default is 60 seconds.
@@ -56,6 +57,9 @@ type Client struct {
 	flights   flights
 	breaker   breaker
 	releases  pendingReleases
+
+	// Reads and writes count separately, because only writes wait for the disks. Both are nil if the hedge delay is fixed.
+	quickReads, quickWrites *quickCalls
 }
 
 // New checks the options, and fails with ErrInvalid if one is wrong. It does not connect, so it succeeds even if
@@ -73,6 +77,7 @@ func New(options Options) (*Client, error) {
 		return nil, err
 	}
 
+	isHedgeDelayFixed := options.HedgeDelay != 0
 	options.Timeout = orDefault(options.Timeout, defaultTimeout)
 	options.HedgeDelay = orDefault(options.HedgeDelay, defaultHedgeDelay)
 	options.VoterTimeout = orDefault(options.VoterTimeout, defaultVoterTimeout)
@@ -92,6 +97,9 @@ func New(options Options) (*Client, error) {
 	}
 
 	c := &Client{options: options, system: realSystem()}
+	if !isHedgeDelayFixed {
+		c.quickReads, c.quickWrites = newQuickCalls(), newQuickCalls()
+	}
 	for _, text := range options.Endpoints {
 		base, err := parseEndpoint(text, defaultScheme)
 		if err != nil {

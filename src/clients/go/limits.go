@@ -59,6 +59,13 @@ const (
 
 	// hedgeDelayMin is the least hedge delay that results from a short deadline.
 	hedgeDelayMin = 20 * time.Millisecond
+	// A call is quick if its first attempt ends it in less than quickCallLimit. After enough quick calls, the first
+	// hedge of a call comes after quickHedgeDelay.
+	quickCallLimit    = 20 * time.Millisecond
+	quickHedgeDelay   = 80 * time.Millisecond
+	quickCallsAtStart = 10
+	// quickCallsAfterSlow ensures that less than 1 % of a series of calls can be both slow and hedged early.
+	quickCallsAfterSlow = 100
 	// attemptsInFlightMax limits the concurrent attempts of one call.
 	attemptsInFlightMax = 8
 	// bodyBytesPerSecond is the assumed upload rate. The time for the upload does not count as silence.

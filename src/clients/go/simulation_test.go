@@ -57,9 +57,8 @@ func (l fakeLookup) returns(addresses ...string) {
 
 func simulate(t *testing.T, options Options, nodes map[string]*fakeNode) *simulation {
 	s := &simulation{t: t, start: time.Now(), lookups: make(chan fakeLookup, 100), timers: map[*fakeTimer]bool{}}
-	options.HedgeDelay = orDefault(options.HedgeDelay, defaultHedgeDelay)
 	options.OnAttempt = func(a Attempt) { s.locked(func() { s.attempts = append(s.attempts, a) }) }
-	s.Client = newClient(t, options)
+	s.Client = openClient(t, options)
 
 	s.system = system{now: s.now, at: s.at, lookUp: s.lookUp}
 	s.system.dial = func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -105,7 +105,11 @@ func newClient(t *testing.T, options Options, nodes ...*fakeNode) *Client {
 		options.Endpoints = append(options.Endpoints, node.URL)
 	}
 	options.HedgeDelay = orDefault(options.HedgeDelay, time.Hour)
+	return openClient(t, options)
+}
 
+// openClient returns a client that is closed when the test ends.
+func openClient(t *testing.T, options Options) *Client {
 	client, err := New(options)
 	succeeds(t, err)
 	t.Cleanup(client.Close)
