@@ -373,7 +373,7 @@ mod tests {
             endpoints,
             max_connections: 3,
             timeout: 3 * minute,
-            hedge_delay: minute,
+            hedge_delay: Some(minute),
             ..Default::default()
         };
         let client = Client::new(options).unwrap();

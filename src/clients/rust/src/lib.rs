@@ -90,7 +90,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
-use self::call::{AttemptHook, ClusterClock, HedgeBudget, SharedProbes};
+use self::call::{AttemptHook, ClusterClock, HedgeBudget, QuickCalls, SharedProbes};
 pub use self::call::{AttemptKind, AttemptReport, AttemptResult};
 pub use self::endpoint::{
     ENDPOINT_DEFAULT, EndpointError, HOST_DEFAULT, TlsPolicy, parse as parse_endpoint,
@@ -137,6 +137,8 @@ const NODE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a lock or a fill lease (the right to load a missing key) is renewed within its TTL, so that it
 /// survives a failed renewal.
 const RENEWALS_PER_TTL: u32 = 3;
+/// The hedge delay, unless the options have one.
+const HEDGE_DELAY_DEFAULT: Duration = Duration::from_millis(300);
 /// The longest wait. A longer one could overflow an `Instant`.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -153,6 +155,8 @@ pub struct Client {
     /// The silence after which a call *hedges*: it sends another attempt without waiting for the first to
     /// fail.
     hedge_delay: Duration,
+    /// Whether calls count as quick or slow, and hedge early after quick ones.
+    counts_quick_calls: bool,
     /// Whether the client learns the other nodes from the cluster.
     has_discovery: bool,
     fails_fast: bool,
@@ -167,6 +171,9 @@ struct Shared {
     clock: ClusterClock,
     /// The limit on hedges.
     budget: HedgeBudget,
+    /// Reads and writes count separately, because only writes wait for the disks.
+    quick_reads: QuickCalls,
+    quick_writes: QuickCalls,
     probes: SharedProbes,
     releases: Releases,
 }
@@ -197,7 +204,7 @@ impl Client {
         if endpoints.is_empty() {
             return invalid("no endpoint is configured");
         }
-        if options.timeout.is_zero() || options.hedge_delay.is_zero() {
+        if options.timeout.is_zero() || options.hedge_delay == Some(Duration::ZERO) {
             return invalid("`timeout` and `hedge_delay` must be greater than zero");
         }
         if options.max_connections == 0 {
@@ -221,7 +228,7 @@ impl Client {
         let mut options = ClientOptions::default();
         if peers.is_in_process() {
             options.max_connections = usize::MAX;
-            options.hedge_delay = WAIT_MAX;
+            options.hedge_delay = Some(WAIT_MAX);
         }
         Self::assemble(endpoints, peers, &options)
     }
@@ -233,6 +240,8 @@ impl Client {
                 endpoints,
                 clock: ClusterClock::default(),
                 budget: HedgeBudget::default(),
+                quick_reads: QuickCalls::default(),
+                quick_writes: QuickCalls::default(),
                 probes: SharedProbes::default(),
                 releases: Releases::default(),
             }),
@@ -242,7 +251,8 @@ impl Client {
             namespace: NAMESPACE.into(),
             timeout: options.timeout,
             membership_timeout: options.membership_timeout,
-            hedge_delay: options.hedge_delay.min(WAIT_MAX),
+            hedge_delay: options.hedge_delay.unwrap_or(HEDGE_DELAY_DEFAULT).min(WAIT_MAX),
+            counts_quick_calls: options.hedge_delay.is_none(),
             has_discovery: options.discovery,
             fails_fast: false,
         }
@@ -270,7 +280,7 @@ impl Client {
 
     /// Returns a client for requests that no call waits for, which the attempt hook does not report.
     fn for_background(&self) -> Self {
-        Self { on_attempt: None, ..self.clone() }
+        Self { on_attempt: None, counts_quick_calls: false, ..self.clone() }
     }
 
     /// Returns a client for the keys of another namespace.

@@ -262,7 +262,7 @@ impl Driver {
         options.token = config.token;
         options.ca_file = config.ca_file;
         options.timeout = config.timeout_ms.map_or(options.timeout, Duration::from_millis);
-        options.hedge_delay = config.hedge_delay_ms.map_or(options.hedge_delay, Duration::from_millis);
+        options.hedge_delay = config.hedge_delay_ms.map(Duration::from_millis);
         options.max_connections = config.max_connections.unwrap_or(options.max_connections);
         options.discovery = config.discovery;
         if let Some(cert_and_key) = config.cert_file.as_deref().zip(config.key_file.as_deref()) {

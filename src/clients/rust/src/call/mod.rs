@@ -13,6 +13,7 @@ mod fake_nodes;
 mod hedge_budget;
 mod hook;
 mod probe;
+mod quick_calls;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) use self::hedge_budget::HedgeBudget;
 pub(crate) use self::hook::AttemptHook;
 pub use self::hook::{AttemptKind, AttemptReport, AttemptResult};
 pub(crate) use self::probe::SharedProbes;
+pub(crate) use self::quick_calls::QuickCalls;
 use crate::request::Delivery;
 use crate::routing::Endpoint;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
@@ -111,6 +113,15 @@ impl Client {
         self.hedge_delay.min((timeout / 3).max(HEDGE_DELAY_MIN))
     }
 
+    /// Returns the counter of the request's kind, unless the call neither counts nor hedges early after quick
+    /// calls.
+    fn quick_calls_of(&self, request: &ApiRequest, expect: Expect) -> Option<&QuickCalls> {
+        let is_ordinary =
+            request.delivery == Delivery::Hedged && request.wait.is_zero() && expect == Expect::Body;
+        let of_kind = if request.is_write { &self.shared.quick_writes } else { &self.shared.quick_reads };
+        (self.counts_quick_calls && is_ordinary).then_some(of_kind)
+    }
+
     /// Sends a write that must not be hedged. To avoid a silent node, it first sends a hedged probe, and
     /// then sends the write to the node that has responded. After a transient failure it starts again, if
     /// the write is idempotent or was not applied.
@@ -173,5 +184,7 @@ mod application_tests;
 mod endpoint_tests;
 #[cfg(test)]
 mod lock_tests;
+#[cfg(test)]
+mod quick_call_tests;
 #[cfg(test)]
 mod tests;

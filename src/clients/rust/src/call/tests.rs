@@ -107,7 +107,8 @@ async fn slow_cluster_gets_about_a_tenth_more_requests() {
 /// would run out, and later calls would take longer than one hedge delay.
 #[tokio::test(start_paused = true)]
 async fn hedges_that_overtake_a_stopped_node_are_free() {
-    let (client, nodes) = pair(Reply::Silence, one());
+    let (mut client, nodes) = pair(Reply::Silence, one());
+    client.counts_quick_calls = false;
     for _ in 0..30 {
         let started = nodes.now_ms();
         join_all((0..50).map(|_| async { client.get("k").await.unwrap() })).await;

@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use self::waits::Waits;
 use super::attempt::{Expect, NOT_CONNECTED, Received, TIMED_OUT, exchange};
 use super::cluster_clock::{LocalTime, Reading};
-use super::{AttemptKind, Backoff};
+use super::{AttemptKind, Backoff, QuickCalls};
 use crate::pool::{Dialling, Permit, PoolAccess};
 use crate::request::Delivery;
 use crate::routing::{Candidate, Endpoint};
@@ -58,6 +58,7 @@ pub(crate) struct Call<'a> {
     deadline: Instant,
     /// The client's hedge delay, or less if the timeout is short.
     hedge_delay: Duration,
+    quick_calls: Option<&'a QuickCalls>,
     identity: Option<Identity>,
     /// The cluster time in the latest response, if it had one.
     reading: Option<Reading>,
@@ -81,6 +82,8 @@ pub(crate) struct Call<'a> {
     hedges: usize,
     /// The kind of the attempt that has settled the call while an earlier one was still silent.
     overtaken_by: Option<Kind>,
+    /// The duration of the first attempt, while its response is the latest one and has caused no retry.
+    first_duration: Option<Duration>,
 
     /// The most informative error so far.
     error: Option<ClientError>,
@@ -101,6 +104,8 @@ struct Attempt<'a> {
     endpoint: Arc<Endpoint>,
     is_discovered: bool,
     kind: Kind,
+    /// The start of this attempt, if it is the call's first.
+    first_sent: Option<Instant>,
     sent: LocalTime,
     dialling: Dialling,
     response: BoxFuture<'a, Result<Received, PeerError>>,
@@ -164,6 +169,7 @@ impl<'a> Call<'a> {
             started: now,
             deadline,
             hedge_delay: client.hedge_delay_within(timeout),
+            quick_calls: client.quick_calls_of(request, expect),
             identity: request.has_idempotency_key.then(|| Identity::new(client, deadline)),
             reading: None,
             latest: None,
@@ -177,6 +183,7 @@ impl<'a> Call<'a> {
             backoff: Backoff::new(),
             hedges: 0,
             overtaken_by: None,
+            first_duration: None,
             error: None,
             has_unknown_attempt: false,
         }
@@ -296,6 +303,7 @@ impl<'a> Call<'a> {
     ) -> Result<(), ClientError> {
         let endpoint = candidate.endpoint.clone();
         let sent = Instant::now();
+        let first_sent = self.tried.is_empty().then_some(sent);
         let (node_timeout, limit) = self.time_limits(sent, endpoints_left);
         let mut request = self.request.to_http(&endpoint.url, node_timeout)?;
         self.add_headers(request.headers_mut(), candidate);
@@ -348,6 +356,7 @@ impl<'a> Call<'a> {
             endpoint,
             is_discovered: candidate.cluster_id.is_some(),
             kind,
+            first_sent,
             sent: self.client.shared.clock.local_time(),
             dialling,
             response,
@@ -403,7 +412,8 @@ impl<'a> Call<'a> {
         position: usize,
         result: Result<Received, PeerError>,
     ) -> Option<Result<Success, ClientError>> {
-        let Attempt { endpoint, is_discovered, kind, sent, .. } = self.in_flight.remove(position);
+        let Attempt { endpoint, is_discovered, kind, first_sent, sent, .. } = self.in_flight.remove(position);
+        self.first_duration = first_sent.map(|start| start.elapsed());
         self.latest = Some(endpoint.clone());
         let Received { status, headers, body, stream } = match result {
             Ok(received) => received,
@@ -481,7 +491,7 @@ impl<'a> Call<'a> {
             PeerError::Unreachable(detail) => (detail, false),
             PeerError::Untrusted(detail) => (detail, true),
             PeerError::Closed(detail) => {
-                self.next = Next::Nothing;
+                (self.next, self.first_duration) = (Next::Nothing, None);
                 return self.record(ClientError::Closed(detail));
             }
         };
@@ -512,12 +522,20 @@ impl<'a> Call<'a> {
             self.in_flight.clear();
         }
         self.overtaken_by = None;
+        self.record_duration();
         self.record(ClientError::Rejected(Box::new(problem)));
         self.next = Next::Nothing;
     }
 
+    /// Counts the call as quick or slow, if its first attempt has decided the result.
+    fn record_duration(&mut self) {
+        if let Some((quick_calls, duration)) = self.quick_calls.zip(self.first_duration.take()) {
+            quick_calls.record(duration);
+        }
+    }
+
     fn plan_retry(&mut self) {
-        self.overtaken_by = None;
+        (self.overtaken_by, self.first_duration) = (None, None);
         if self.has_final_refusal() || (self.has_unknown_attempt && !self.request.is_repeatable()) {
             self.next = Next::Nothing;
         } else if !matches!(self.next, Next::Regular { .. }) {
@@ -559,6 +577,9 @@ impl<'a> Call<'a> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
+        // Only now is it certain that the caller has accepted the response, and does not retry.
+        self.record_duration();
+
         // If a hedge overtook a silent attempt, one node is slow and the cluster is not overloaded. Such
         // hedges therefore do not count against the budget.
         let budget = &self.client.shared.budget;

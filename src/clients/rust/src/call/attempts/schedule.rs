@@ -34,7 +34,8 @@ impl Call<'_> {
                 return Ok(None);
             }
 
-            let silent_at = *self.last_activity.lock() + self.hedge_delay + self.request.expected_silence();
+            let silent_at =
+                *self.last_activity.lock() + self.next_hedge_delay() + self.request.expected_silence();
             match self.next {
                 Next::Nothing => return Ok(None),
                 Next::Hedge if now < silent_at => return Ok(in_time(silent_at)),
@@ -78,6 +79,13 @@ impl Call<'_> {
                 self.backoff.double();
             }
             self.send(candidate, waits.into_permit(), kind, candidates.len() + unresolved.len())?;
+        }
+    }
+
+    fn next_hedge_delay(&self) -> Duration {
+        match self.quick_calls {
+            Some(quick_calls) if self.hedges == 0 => quick_calls.first_hedge_delay(self.hedge_delay),
+            _ => self.hedge_delay,
         }
     }
 
