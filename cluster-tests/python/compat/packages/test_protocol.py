@@ -415,6 +415,52 @@ async def test_hedge_comes_after_the_default_delay_or_a_third_of_the_timeout(s):
         assert min(silences) < delay_seconds + lateness_seconds_max, f"with {options}, the hedges came after {silences}"
 
 
+async def make_quick_reads(s, client, endpoint):
+    endpoint.follow(success(entry(s.key, 1)))
+    for _ in range(100):
+        await client.send("kv_get", key=s.key)
+
+
+async def silence_before_hedge(endpoint, call, seconds_min):
+    """Returns the time between a silent first attempt and the hedge. `call` starts the call."""
+    endpoint.follow(stay_silent, forward)
+    start = time.monotonic()
+    await call()
+
+    first, hedge, *_ = endpoint.attempts
+    expect_not_before(hedge, start, seconds_min)
+    return hedge.at - first.at
+
+
+@for_each_http_client
+async def test_first_hedge_comes_early_only_after_quick_calls_of_its_kind(s):
+    endpoint = await s.endpoint()
+    a = await s.client(endpoint, hedge_delay_ms=None, timeout_ms=ENDLESS_MS)
+
+    def get():
+        return a.send("kv_get", key=s.key)
+
+    # On a busy machine, any of the reads can be slow, so the upper limit applies to the shortest silence.
+    silences = []
+    while len(silences) < 20 and min(silences, default=1) >= 0.16:
+        await make_quick_reads(s, a, endpoint)
+        silences.append(await silence_before_hedge(endpoint, get, 0.08))
+    assert min(silences) < 0.16, f"the hedges came after {silences}"
+    await silence_before_hedge(endpoint, lambda: a.incr(s.key), 0.3)
+
+    endpoint.follow(forward_after(0.02), stay_silent)
+    await get()
+    await silence_before_hedge(endpoint, get, 0.3)
+
+
+@for_each_http_client
+async def test_hedge_delay_that_is_set_stays_fixed_after_quick_calls(s):
+    endpoint = await s.endpoint()
+    a = await s.client(endpoint, hedge_delay_ms=300, timeout_ms=ENDLESS_MS)
+    await make_quick_reads(s, a, endpoint)
+    await silence_before_hedge(endpoint, lambda: a.send("kv_get", key=s.key), 0.3)
+
+
 @for_each_http_client
 async def test_silence_causes_hedges_and_the_losers_are_cancelled(s):
     endpoints = [await s.endpoint(stay_silent), await s.endpoint(stay_silent), await s.endpoint()]
