@@ -191,7 +191,7 @@ class Client(BaseCache):
 
         It sends as many batches as the server's limits require, and `timeout` applies to each.
         """
-        entries = await many.read(self._transport, distinct_keys(keys), timeout, consistency)
+        entries, _ = await many.read(self._transport, distinct_keys(keys), timeout, consistency)
         return {key: self._values.decode_entry(entry) for key, entry in entries.items()}
 
     async def set_many(

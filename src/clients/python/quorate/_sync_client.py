@@ -215,7 +215,7 @@ class Client(BaseCache):
 
         It sends as many batches as the server's limits require, and `timeout` applies to each.
         """
-        entries = self._driver.run(many.read(self._transport, distinct_keys(keys), timeout, consistency))
+        entries, _ = self._driver.run(many.read(self._transport, distinct_keys(keys), timeout, consistency))
         return {key: self._values.decode_entry(entry) for key, entry in entries.items()}
 
     def set_many(

@@ -42,6 +42,23 @@ class NodeTests(unittest.TestCase):
         self.client.set_many(values)
         self.assertTrue({key: entry.value for key, entry in self.client.get_many(values).items()} == values)
 
+    def test_batches_are_filled_up_to_a_mebibyte(self) -> None:
+        self.client.delete(self.key)  # The first write also sends a probe.
+        cases = [([25_000] * 200, 5), ([500_000] * 4, 2), ([525_000] * 2, 2), ([1, 1, 2_000_000, 1, 1], 3)]
+        for sizes, requests in cases:
+            values = {f"{self.key}:{index}": "x" * size for index, size in enumerate(sizes)}
+            self.attempts.clear()
+            self.client.set_many(values, ttl=60)
+            self.assertEqual(len(self.attempts), requests)
+            self.assertTrue({key: entry.value for key, entry in self.client.get_many(values).items()} == values)
+
+    def test_long_keys_are_read_and_deleted_in_large_batches(self) -> None:
+        keys = [f'{self.key}:{index}:"\\\né'.ljust(1000, "k") for index in range(900)]
+        self.client.set_many(dict.fromkeys(keys, 1), ttl=60)
+        self.attempts.clear()
+        self.assertEqual([entry.key for entry in self.client.get_many(keys).values()], keys)
+        self.assertEqual((self.client.delete_many(keys), len(self.attempts)), (900, 2))
+
     def test_invalid_value_prevents_all_writes(self):
         values = {f"{self.key}:{index}": index for index in range(1100)} | {self.key: {1}}
         self.assertRaises(TypeError, self.client.set_many, values)

@@ -26,6 +26,7 @@ from .._types import (
 from . import encoding, refusals
 from .batch import BatchResults
 from .encoding import Put
+from .endpoints import Endpoint
 from .messages import Kind, Request, Response
 from .transport import Transport
 
@@ -64,7 +65,7 @@ def hedged_target(transport: Transport, path: str, query: str = "", timeout: Dur
     return target(path, transport.options.call_timeout(timeout) * 0.8, query)
 
 
-def _consistency_query(consistency: Consistency | None) -> str:
+def consistency_query(consistency: Consistency | None) -> str:
     if consistency is None:
         return ""
     if consistency not in get_args(Consistency):
@@ -105,7 +106,7 @@ async def get(
         return None if response.status == 404 else encoding.read_entry(response.json())
 
     request = key_request(transport, "GET", key, parse, timeout)
-    request.target += _consistency_query(consistency)
+    request.target += consistency_query(consistency)
     return (await transport.send(request)).value
 
 
@@ -120,7 +121,8 @@ async def get_value(transport: Transport, key: Key, default: object, timeout: Du
 
 async def get_metadata(transport: Transport, key: Key, timeout: Duration | None = None) -> Entry | None:
     """Reads an entry without downloading its value. The entry's `value` has no meaning."""
-    [result] = await batch(transport, [Get(key)], timeout, query="&values=false")
+    body = encoding.batch_body([encoding.get_json(key, transport.options.namespace)])
+    [result] = (await send_batch(transport, [Get(key)], body, timeout, "&values=false")).results
     if isinstance(result, Error):
         raise result
     return cast(Entry | None, result)
@@ -198,27 +200,35 @@ async def batch(
     operations: list[Operation],
     timeout: Duration | None = None,
     consistency: Consistency | None = None,
-    *,
-    query: str = "",
 ) -> list[Result]:
     if not operations:
         return []
 
+    body = encoding.batch_body(encoding.operation_json(item, transport.options.namespace) for item in operations)
+    return (await send_batch(transport, operations, body, timeout, consistency_query(consistency))).results
+
+
+class BatchReply(NamedTuple):
+    results: list[Result]
+    endpoint: Endpoint | None  # It is None if some operations still had transient refusals at the deadline.
+
+
+async def send_batch(
+    transport: Transport, operations: list[Operation], body: bytes, timeout: Duration | None, query: str
+) -> BatchReply:
     results = BatchResults(operations, on_expired=transport.clock.reset)
-    fields = [encoding.operation_fields(operation, transport.options.namespace) for operation in operations]
-    path = hedged_target(transport, "/v1/batch", query + _consistency_query(consistency), timeout)
-    request = Request(_kind_of(operations), "POST", path, results.add, timeout=timeout)
-    request.body = encoding.to_json({"operations": fields})
+    path = hedged_target(transport, "/v1/batch", query, timeout)
+    request = Request(_kind_of(operations), "POST", path, results.add, body=body, timeout=timeout)
     request.key = encoding.key_bytes(operations[0].key)
 
     send = transport.send_idempotent if request.kind is Kind.WRITE else transport.send
     try:
-        is_uncertain = (await send(request)).is_uncertain
+        reply = await send(request)
     except Error as error:
         if not results:
             raise
-        is_uncertain = error.outcome == "unknown"
-    return results.finish(is_uncertain=is_uncertain)
+        return BatchReply(results.finish(is_uncertain=error.outcome == "unknown"), None)
+    return BatchReply(results.finish(is_uncertain=reply.is_uncertain), reply.endpoint)
 
 
 async def transaction(
@@ -281,7 +291,7 @@ async def scan_page(
     query = f"&limit={limit}&prefix={quote(encoding.text_prefix(start), safe='')}"
     if cursor is not None:
         query += f"&cursor={quote(cursor, safe='')}"
-    query += _consistency_query(consistency)
+    query += consistency_query(consistency)
     path = hedged_target(transport, f"/v1/kv/{transport.options.namespace_segment}", query, timeout)
     return (await transport.send(Request(Kind.READ, "GET", path, parse, timeout=timeout))).value
 

@@ -156,7 +156,7 @@ async def _read_hits(
     transport: Transport, keys: Sequence[Key], refresh_ms: int, timeout: Duration | None
 ) -> dict[Key, Lookup]:
     """Returns the lookups of the keys that need no lease."""
-    entries = await many.read(transport, keys, timeout)
+    entries, _ = await many.read(transport, keys, timeout)
     return {
         key: (json.dumps(value_fields(entry.value)).encode(), 0)
         for key, entry in entries.items()
