@@ -77,7 +77,7 @@ class Backend(ABC):
         """Reads a key, and waits at the server while another caller has its lease."""
 
     @abstractmethod
-    async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
+    async def fill(self, fills: Sequence[Fill], settings: Settings, /) -> list[bool | Exception]:
         """Stores the results of loads, and returns whether each was accepted. That ends their leases."""
 
     @abstractmethod

@@ -5,7 +5,6 @@ circuit breaker is open, a load with `fail_open` fails open: it calls its loader
 """
 
 import copy
-import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
@@ -14,9 +13,8 @@ from .._errors import CacheFull, Refused, is_outage
 from .._options import CacheOptions, Duration, Key, LoadOptions, Settings, milliseconds
 from .._runtime import Runtime
 from .._types import LockHolder
-from . import api, leases, many
+from . import api, fills, leases, many
 from .drivers import Driver
-from .encoding import value_fields
 from .options import ClientOptions, HttpOptions
 from .transport import Transport
 from .values import LoadSerializer, Values
@@ -25,7 +23,7 @@ T = TypeVar("T")
 Item = TypeVar("Item")
 Work: TypeAlias = Callable[[Transport], Coroutine[Any, Any, T]]
 _BLOCK_SECONDS = 1  # The longest time for which one request waits at the server for a lease or a lock.
-_CONCURRENT_KEYS_MAX = 32  # Each key of a batch needs requests of its own, and so a connection.
+_CONCURRENT_KEYS_MAX = 32  # A key that a batch has not decided needs requests of its own, and so a connection.
 
 
 def load_options(options: ClientOptions, values: Values) -> CacheOptions:
@@ -58,23 +56,33 @@ class HttpBackend(Backend):
         await self._call(leases.ping)
 
     async def read(self, keys: Sequence[Key], settings: Settings) -> list[Lookup | Exception]:
-        hits: dict[Key, Lookup | Exception] = {}
-        if len(keys) > 1:
-            found = await self._call(
-                lambda transport: _read_hits(transport, keys, settings.refresh_ms, self._call_timeout)
-            )
-            if isinstance(found, Exception):
-                return [_for_load(found)] * len(keys)
-            hits |= found
+        timeout = self._call_timeout
 
-        rest = [key for key in keys if key not in hits]
+        def read_one(transport: Transport, key: Key) -> Awaitable[Lookup]:
+            return leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0, timeout)
+
+        if len(keys) <= 1:
+            return await self._call_each(keys, read_one)
+
+        found = await self._call(lambda transport: many.read(transport, keys, timeout))
+        if isinstance(found, Exception):
+            return [_for_load(found)] * len(keys)
+        entries, endpoint = found
+        assert endpoint is not None
+
+        # The token 0 means that the value can be used, and that there is no lease.
+        cached = {key: leases.data_of(entry) for key, entry in entries.items()}
+        lookups: dict[Key, Lookup | Exception] = {
+            key: (data, 0)
+            for key, data in cached.items()
+            if not leases.is_refresh_due(entries[key], settings.refresh_ms)
+        }
+
+        rest = [key for key in keys if key not in lookups]
         replies = await self._call_each(
-            rest,
-            lambda transport, key: leases.read(
-                transport, key, settings.lease_ms, settings.refresh_ms, 0, self._call_timeout
-            ),
+            rest, read_one, lambda transport: fills.acquire(transport, endpoint, rest, cached, settings, timeout)
         )
-        lookups = hits | dict(zip(rest, replies))
+        lookups.update(zip(rest, replies))
         return [lookups[key] for key in keys]
 
     async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Lookup | Exception:
@@ -83,18 +91,26 @@ class HttpBackend(Backend):
         )
         return reply
 
-    async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
+    async def fill(self, loaded: Sequence[Fill], settings: Settings, /) -> list[bool | Exception]:
         return await self._call_each(
-            fills, lambda transport, fill: leases.fill(transport, fill, settings, self._call_timeout)
+            loaded,
+            lambda transport, fill: leases.fill(transport, fill, settings, self._call_timeout),
+            lambda transport: fills.fill(transport, loaded, settings, self._call_timeout),
         )
 
     async def renew_leases(self, tokens: Mapping[Key, int], lease_ms: int, /) -> list[bool | Exception]:
         return await self._call_each(
-            list(tokens), lambda transport, key: leases.renew(transport, key, tokens[key], lease_ms)
+            list(tokens),
+            lambda transport, key: leases.renew(transport, key, tokens[key], lease_ms),
+            lambda transport: fills.renew(transport, tokens, lease_ms),
         )
 
     async def release_leases(self, tokens: Mapping[Key, int], /) -> None:
-        await self._call_each(list(tokens), lambda transport, key: leases.release(transport, key, tokens[key]))
+        await self._call_each(
+            list(tokens),
+            lambda transport, key: leases.release(transport, key, tokens[key]),
+            lambda transport: fills.release(transport, tokens),
+        )
 
     async def invalidate(self, tags: list[str]) -> Exception | None:
         return await self._call(lambda transport: api.invalidate(transport, {"tags": tags}, self._call_timeout))
@@ -136,32 +152,32 @@ class HttpBackend(Backend):
         return reply
 
     async def _call_each(
-        self, items: Sequence[Item], work: Callable[[Transport, Item], Coroutine[Any, Any, T]]
+        self,
+        items: Sequence[Item],
+        work: Callable[[Transport, Item], Awaitable[T]],
+        in_batches: Work[list[T | Exception | None]] | None = None,
     ) -> list[T | Exception]:
+        """Several items go to `in_batches` first. Each item for which it returns None then goes to `work`."""
         if not items:
             return []
 
+        async def run(transport: Transport) -> list[T | Exception]:
+            if in_batches is None or len(items) == 1:
+                return await _for_each(transport.driver, items, lambda item: work(transport, item))
+
+            batched = await in_batches(transport)
+            rest = [item for item, reply in zip(items, batched) if reply is None]
+            alone = iter(await _for_each(transport.driver, rest, lambda item: work(transport, item)))
+            decided = (next(alone) if reply is None else reply for reply in batched)
+            return [_for_load(reply) if isinstance(reply, Exception) else reply for reply in decided]
+
         replies: list[T | Exception]
         try:
-            replies = await self._execute(
-                lambda transport: _for_each(transport.driver, items, lambda item: work(transport, item))
-            )
+            replies = await self._execute(run)
         except Exception as error:
             replies = [error] * len(items)
         self._record(not all(map(is_outage, replies)))
         return replies
-
-
-async def _read_hits(
-    transport: Transport, keys: Sequence[Key], refresh_ms: int, timeout: Duration | None
-) -> dict[Key, Lookup]:
-    """Returns the lookups of the keys that need no lease."""
-    entries, _ = await many.read(transport, keys, timeout)
-    return {
-        key: (json.dumps(value_fields(entry.value)).encode(), 0)
-        for key, entry in entries.items()
-        if not leases.is_refresh_due(entry, refresh_ms)
-    }
 
 
 async def _for_each(driver: Driver, items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | Exception]:

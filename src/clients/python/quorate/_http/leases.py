@@ -19,11 +19,16 @@ from .messages import Kind, Request, Response
 from .transport import Transport
 
 T = TypeVar("T")
-_FILL_READ_SILENCE_SECONDS = 2  # A read with `fill` starts again after this much silence beyond its wait.
+ACQUIRE_SILENCE_SECONDS = 2  # A load starts again if its request for a lease is silent for this long beyond its wait.
 
 
 async def ping(transport: Transport) -> None:
     await transport.send(Request(Kind.READ, "GET", "/readyz", lambda response: None))
+
+
+def data_of(entry: Entry) -> bytes:
+    """Returns the value in the form that the serializer of loads reads."""
+    return json.dumps(encoding.value_fields(entry.value)).encode()
 
 
 def is_refresh_due(entry: Entry, refresh_ms: int) -> bool:
@@ -63,7 +68,7 @@ async def read(
         request.was_attempted = failure is not None
         try:
             call = Call(transport, request, schedule, deadline)
-            return (await call.run_at(reply.endpoint, _FILL_READ_SILENCE_SECONDS)).value
+            return (await call.run_at(reply.endpoint, ACQUIRE_SILENCE_SECONDS)).value
         except CacheUnavailable as error:
             if data is not None:  # The value is still valid, and a later caller will refresh it.
                 return data, 0

@@ -63,7 +63,7 @@ def _batches(transport: Transport, operations: Iterable[Operation]) -> Batches[O
 
 class Found(NamedTuple):
     entries: dict[Key, Entry]  # They are in the order of the keys.
-    endpoint: Endpoint | None  # It has served the last batch.
+    endpoint: Endpoint | None  # It has served the last batch. It is None only if there were no keys.
 
 
 async def read(
