@@ -116,7 +116,7 @@ class Attempt:
             endpoint.ordinary_requests.add(id(self))
 
         if not connection.is_dialled:
-            connection.dial(endpoint.address, origin.port, origin.tls, origin.host.name)
+            connection.dial(endpoint.address, origin.port, origin.tls, origin.tls_name)
         return True
 
     def _encode(self) -> bytes:

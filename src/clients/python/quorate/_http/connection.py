@@ -102,7 +102,7 @@ class Connection:
     def dial(self, address: str, port: int, tls: ssl.SSLContext | None, name: str) -> None:
         if tls is not None:
             incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-            self._tls = tls.wrap_bio(incoming, outgoing, server_hostname=name.rstrip(".")), incoming, outgoing
+            self._tls = tls.wrap_bio(incoming, outgoing, server_hostname=name), incoming, outgoing
 
         host, _, scope = address.partition("%")
         target: tuple[object, ...] = (host, port)

@@ -16,6 +16,7 @@ PROBE_INTERVAL_SECONDS = 1
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _BARE_HOST_PORT = 7070
 _HOST = re.compile(r"[\w.:%-]+")
+_ZONE = re.compile(r"%[^\]]*(?=\])")
 
 
 class Endpoint:
@@ -89,7 +90,9 @@ class Origin:
         self.max_connections = max_connections
         self.cluster_id = cluster_id  # The id that a discovered address must show. A given origin has none.
 
-        host_header = parts.netloc.removesuffix(f":{_DEFAULT_PORTS[parts.scheme]}")
+        # The zone of an IPv6 address names an interface of this machine, which means nothing to the server.
+        self.tls_name = host.name.partition("%")[0].rstrip(".")
+        host_header = _ZONE.sub("", parts.netloc).removesuffix(f":{_DEFAULT_PORTS[parts.scheme]}")
         self.common_headers = f"Host: {host_header}\r\nUser-Agent: quorate-python\r\nAccept-Encoding: identity\r\n"
         self._by_address: dict[str, Endpoint] = {}
         self._current: tuple[tuple[str, ...], list[Endpoint]] = ((), [])
@@ -143,6 +146,8 @@ def parse_endpoint(text: str, *, requires_tls: bool = False) -> str:
     if port is None:
         port = _DEFAULT_PORTS[parts.scheme] if has_scheme else _BARE_HOST_PORT
     if ":" in host:
-        host = f"[{host}]"
+        # A URL writes the `%` before a zone as `%25` (RFC 6874). Without a scheme, `%251` is the interface 251.
+        address, _, zone = host.partition("%25")
+        host = f"[{address}%{zone}]" if zone and (has_scheme or not zone.isdecimal()) else f"[{host}]"
     prefix = quote(parts.path.rstrip("/"), safe="/%!$&'()*+,;=:")
     return f"{parts.scheme}://{host}:{port}{prefix}"
