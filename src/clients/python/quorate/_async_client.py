@@ -9,6 +9,7 @@ from ._http.backend import HttpBackend, load_options
 from ._http.drivers import AsyncioDriver
 from ._http.encoding import Put
 from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
+from ._http.shared_reads import SharedReads
 from ._http.transport import Transport
 from ._http.values import Values
 from ._http.watch import Feed
@@ -72,13 +73,16 @@ class Client(BaseCache):
     """Like `quorate.Client`, for one event loop. Close it with `aclose` or `async with`.
 
     Cancelling a call cancels its attempts. The outcome of a cancelled write is unknown.
+
+    The calls of `get` and `get_or_load` that start in one turn of the loop share a request, unless `share_reads` is off.
     """
 
     def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
         self._values = Values(options.get("serializer"))
         self._driver = AsyncioDriver()
         self._transport = transport = Transport(HttpOptions(endpoints, options), self._driver)
-        backend = HttpBackend(Runtime(), transport.options, lambda work: work(transport))
+        self._shared_reads = SharedReads(transport) if transport.options.share_reads else None
+        backend = HttpBackend(Runtime(), transport.options, lambda work: work(transport), self._shared_reads)
         super().__init__(backend, load_options(options, self._values))
 
     def __repr__(self) -> str:
@@ -105,7 +109,10 @@ class Client(BaseCache):
         self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None
     ) -> Entry | None:
         """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""
-        entry = await api.get(self._transport, key, timeout, consistency)
+        if self._shared_reads is None:
+            entry = await api.get(self._transport, key, timeout, consistency)
+        else:
+            entry = await self._shared_reads.get(key, timeout, consistency)
         return entry and self._values.decode_entry(entry)
 
     async def set(

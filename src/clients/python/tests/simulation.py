@@ -133,7 +133,8 @@ class SimulatedTestCase(unittest.TestCase):
         self.enterContext(mock.patch("quorate._async_client.AsyncioDriver", lambda: simulation))
 
     def connect(self, endpoints, **options):
-        self.client = quorate.asyncio.Client(endpoints, **options)
+        # Shared reads need a real event loop.
+        self.client = quorate.asyncio.Client(endpoints, share_reads=False, **options)
         self.addCleanup(self.close, self.client)
 
     def close(self, client):

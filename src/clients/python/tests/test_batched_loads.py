@@ -83,7 +83,7 @@ class ScriptedTests(ScriptedTestCase):
     async def load_with(self, keys: str, **scripts: Any) -> tuple[list[str], list[str]]:
         """Returns the values, and the operation or else the route of each request."""
         endpoint = await self.endpoint(lambda request: respond(request, **scripts))
-        client = await self.connect(endpoint)
+        client = await self.connect(endpoint, share_reads=False)
         values = await client.get_or_load_many(list(keys), load)
         return list(values.values()), [r.operations[0]["op"] if r.operations else r.route for r in endpoint.requests]
 

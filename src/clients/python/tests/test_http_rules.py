@@ -147,3 +147,4 @@ class TopologyTests(unittest.TestCase):
             slots = [{"first": 0, "last": 16383, "group": 0}]
             topology = Topology({"cluster_id": "id", "nodes": nodes, "groups": groups, "slots": slots})
             self.assertEqual({topology.order(b"key")[0] for _ in range(200)}, expected)
+            self.assertEqual(topology.first_choices(b"key"), expected)

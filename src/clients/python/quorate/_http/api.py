@@ -28,6 +28,7 @@ from .batch import BatchResults
 from .encoding import Put
 from .endpoints import Endpoint
 from .messages import Kind, Request, Response
+from .options import Token
 from .transport import Transport
 
 T = TypeVar("T")
@@ -100,14 +101,23 @@ def key_request(
 
 
 async def get(
-    transport: Transport, key: Key, timeout: Duration | None = None, consistency: Consistency | None = None
+    transport: Transport,
+    key: Key,
+    timeout: Duration | None = None,
+    consistency: Consistency | None = None,
+    *,
+    token: Token | None = None,
+    deadline: float | None = None,
 ) -> Entry | None:
+    """`token` and `deadline` are those of a call that has already begun."""
+
     def parse(response: Response) -> Entry | None:
         return None if response.status == 404 else encoding.read_entry(response.json())
 
     request = key_request(transport, "GET", key, parse, timeout)
     request.target += consistency_query(consistency)
-    return (await transport.send(request)).value
+    request.token = token
+    return (await transport.send(request, deadline)).value
 
 
 async def get_value(transport: Transport, key: Key, default: object, timeout: Duration | None = None) -> Any:

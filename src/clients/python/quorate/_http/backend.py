@@ -16,6 +16,7 @@ from .._types import LockHolder
 from . import api, fills, leases, many
 from .drivers import Driver
 from .options import ClientOptions, HttpOptions
+from .shared_reads import SharedReads
 from .transport import Transport
 from .values import LoadSerializer, Values
 
@@ -35,10 +36,17 @@ def load_options(options: ClientOptions, values: Values) -> CacheOptions:
 class HttpBackend(Backend):
     """`execute` runs a coroutine with the driver of the client's Transport."""
 
-    def __init__(self, runtime: Runtime, options: HttpOptions, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        options: HttpOptions,
+        execute: Callable[[Work[Any]], Awaitable[Any]],
+        shared_reads: SharedReads | None = None,
+    ) -> None:
         super().__init__(runtime, options.timeout, _BLOCK_SECONDS, _BLOCK_SECONDS)
         self.namespace = options.namespace
         self._execute = execute
+        self._shared_reads = shared_reads
         self._call_timeout: Duration | None = None
 
     def with_timeout(self, timeout: Duration) -> "HttpBackend":
@@ -59,7 +67,7 @@ class HttpBackend(Backend):
         timeout = self._call_timeout
 
         def read_one(transport: Transport, key: Key) -> Awaitable[Lookup]:
-            return leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0, timeout)
+            return leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0, timeout, self._shared_reads)
 
         if len(keys) <= 1:
             return await self._call_each(keys, read_one)

@@ -6,6 +6,7 @@ shown the id of this cluster.
 
 import logging
 import math
+from collections.abc import Hashable
 from dataclasses import replace
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -46,6 +47,9 @@ class Discovery:
         topology, nodes = self._known
         discovered = [nodes[node] for node in topology.order(key) if node in nodes]
         return discovered + [origin for origin in self._given if origin not in discovered]
+
+    def route_of(self, key: bytes) -> Hashable:
+        return self._known and self._known[0].first_choices(key)
 
     def refresh_if_due(self, now: float, origins: list[Origin]) -> None:
         has_seen_fault = any(

@@ -16,6 +16,7 @@ from .._types import Entry, LockHolder
 from . import api, encoding
 from .call import Call
 from .messages import Kind, Request, Response
+from .shared_reads import SharedReads
 from .transport import Transport
 
 T = TypeVar("T")
@@ -36,7 +37,13 @@ def is_refresh_due(entry: Entry, refresh_ms: int) -> bool:
 
 
 async def read(
-    transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int, timeout: Duration | None
+    transport: Transport,
+    key: Key,
+    lease_ms: int,
+    refresh_ms: int,
+    wait_ms: int,
+    timeout: Duration | None,
+    shared_reads: SharedReads | None = None,
 ) -> Lookup:
     """Reads a key, and requests its lease if it is missing or due for a refresh.
 
@@ -50,29 +57,40 @@ async def read(
             return None, True
         return response.body, is_refresh_due(encoding.read_entry(response.json()), refresh_ms)
 
+    token, endpoint, data = None, None, None
+    if shared_reads is None:
+        deadline = monotonic() + transport.options.call_timeout(timeout) + wait_ms / 1000
+    else:
+        token, deadline, endpoint, entry = await shared_reads.read(key, timeout)
+        if entry is not None:
+            data = data_of(entry)
+            if not is_refresh_due(entry, refresh_ms):
+                return data, 0  # The token 0 means that the value can be used, and that there is no lease.
+
     first_read = api.key_request(transport, "GET", key, parse_first_read, timeout)
+    first_read.token, first_read.was_attempted = token, endpoint is not None
     schedule = transport.schedule(first_read)
-    deadline = monotonic() + transport.options.call_timeout(timeout) + wait_ms / 1000
     failure: CacheUnavailable | None = None
     while True:
-        try:
-            reply = await Call(transport, first_read, schedule, deadline).run()
-        except CacheUnavailable as error:
-            raise failure or error from None
-        data, needs_lease = reply.value
-        if not needs_lease:
-            return data, 0  # The token 0 means that the value can be used, and that there is no lease.
+        if endpoint is None:
+            try:
+                reply = await Call(transport, first_read, schedule, deadline).run()
+            except CacheUnavailable as error:
+                raise failure or error from None
+            (data, needs_lease), endpoint = reply.value, reply.endpoint
+            if not needs_lease:
+                return data, 0
 
         request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms, timeout)
         request.token = first_read.token
         request.was_attempted = failure is not None
         try:
             call = Call(transport, request, schedule, deadline)
-            return (await call.run_at(reply.endpoint, ACQUIRE_SILENCE_SECONDS)).value
+            return (await call.run_at(endpoint, ACQUIRE_SILENCE_SECONDS)).value
         except CacheUnavailable as error:
             if data is not None:  # The value is still valid, and a later caller will refresh it.
                 return data, 0
-            failure = error
+            failure, endpoint = error, None
 
 
 def _lease_request(

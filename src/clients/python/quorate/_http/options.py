@@ -41,8 +41,12 @@ class ClientOptions(LoadOptions, total=False):
     """The most connections to one endpoint: 64 by default. Further calls wait for one of them."""
     discovery: bool
     """Whether to learn the other nodes, and to route by key. It is off by default."""
+    share_reads: bool
+    """Whether the reads that start in one turn of the event loop share a request. It is on by default, and has no effect
+    on the synchronous client.
+    """
     on_attempt: Callable[[Attempt], object] | None
-    """A function that receives each attempt when it ends. It runs in the calling thread or task, so it must neither
+    """A function that receives each attempt when it ends. It runs in the calling thread, so it must neither
     block nor use the client. Its errors are only logged.
     """
     serializer: Serializer | None
@@ -62,6 +66,12 @@ class Token:
         if not isinstance(secret, str) or not _TOKEN.fullmatch(secret):
             raise ValueError("invalid token: expected a str of printable ASCII without spaces or a line break")
         self.secret = secret
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Token) and self.secret == other.secret
+
+    def __hash__(self) -> int:
+        return hash(self.secret)
 
     def __repr__(self) -> str:
         return "<token>"
@@ -102,9 +112,8 @@ class HttpOptions:
         if self.max_connections < 1:
             raise ValueError(f"invalid max_connections {self.max_connections}: expected at least 1")
 
-        self.discovery = options.get("discovery", False)
-        if not isinstance(self.discovery, bool):  # The string "false" would count as true.
-            raise TypeError(f"invalid discovery {self.discovery!r}: expected True or False")
+        self.discovery = _flag("discovery", options.get("discovery", False))
+        self.share_reads = _flag("share_reads", options.get("share_reads", True))
 
     def tls_for(self, url: str) -> ssl.SSLContext | None:
         if not url.startswith("https:"):
@@ -136,6 +145,12 @@ class HttpOptions:
     def describe(self) -> str:
         """Returns the arguments of the client's repr, which must not contain the token."""
         return f"{self.urls!r}, namespace={self.namespace!r}"
+
+
+def _flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):  # The string "false" would count as true.
+        raise TypeError(f"invalid {name} {value!r}: expected True or False")
+    return value
 
 
 def _tls_context(options: ClientOptions) -> ssl.SSLContext | None:

@@ -39,6 +39,11 @@ class Topology:
         random.shuffle(nodes)
         return sorted(nodes, key=lambda node: (node != leader, node not in replicas))
 
+    def first_choices(self, key: bytes) -> frozenset[int]:
+        """Returns the nodes of which `order` puts a random one first. An empty set stands for all nodes."""
+        leader, replicas = self._group_of(key)
+        return frozenset([leader] if self._prefers_leaders and leader is not None and leader in self.urls else replicas)
+
     def _group_of(self, key: bytes) -> tuple[int | None, list[int]]:
         slot = slot_of(key)
         index = bisect.bisect_right(self._spans, slot, key=lambda span: span[0]) - 1

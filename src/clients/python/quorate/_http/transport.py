@@ -7,7 +7,7 @@ write. `send_unhedged` has one attempt at a time, each after a probe: a request 
 
 import os
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any, TypeVar
@@ -187,12 +187,18 @@ class Transport:
         failure.outcome = "not_applied"
         raise failure
 
-    def schedule(self, request: Request[Any]) -> Schedule:
-        """Begins a call, or raises an error if the client cannot make one."""
+    def check_call(self) -> None:
         if self.is_closed:
             raise Closed("the client is closed")
-
         self.driver.check_caller()
+
+    def route_of(self, key: bytes) -> Hashable:
+        """Returns a value that is equal for two keys if their calls prefer the same nodes."""
+        return self._discovery and self._discovery.route_of(key)
+
+    def schedule(self, request: Request[Any]) -> Schedule:
+        """Begins a call, or raises an error if the client cannot make one."""
+        self.check_call()
         self._check_fork()
 
         # The cluster knows an idempotency key only for one user, so all attempts must have the same token.
