@@ -42,7 +42,8 @@ def create_driver():
 
 def describe_error(request, error):
     reply = over_http.describe_error(error)
-    if request["op"] not in over_http.CALLS and request["op"] not in over_http.OTHER_OPERATIONS:
+    has_http_errors = request["op"] in over_http.CALLS or request["op"] in over_http.OTHER_OPERATIONS
+    if not has_http_errors or isinstance(error, over_http.Cancelled):
         reply["error"] = next((name for kind, name in ERRORS.items() if isinstance(error, kind)), "other")
     return reply
 
@@ -69,11 +70,18 @@ async def respond(driver, request):
 async def serve(driver):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CONCURRENCY_MAX))
     print(json.dumps({"ready": True}), flush=True)
-    tasks = set()
+    tasks, requests = set(), []
     while line := await asyncio.to_thread(sys.stdin.readline):
-        task = asyncio.create_task(respond(driver, json.loads(line)))
-        tasks.add(task)
-        task.add_done_callback(tasks.discard)
+        # A request with `more` waits for the next one, so that they all start in one turn of the event loop.
+        requests.append(json.loads(line))
+        if requests[-1].get("more"):
+            continue
+
+        for request in requests:
+            task = asyncio.create_task(respond(driver, request))
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+        requests.clear()
     # A normal exit would wait for the loaders that a scenario has left blocked.
     os._exit(0)
 

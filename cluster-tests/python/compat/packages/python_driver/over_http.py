@@ -20,14 +20,19 @@ from python_driver.cache import CONFIG, AsyncDriver, SyncDriver, load, seconds
 
 
 class Cancelled(Exception):
-    """`cancel_lock` has ended the wait of a lock request."""
+    """`cancel_lock` has ended a read, or the wait of a lock request."""
+
+
+# The reports of the attempt hook, oldest first.
+ATTEMPTS: list[quorate.Attempt] = []
 
 
 def client_options():
     names = ("namespace", "token", "ca_file", "cert_file", "key_file", "discovery")
     options = {name: CONFIG[name] for name in names if CONFIG.get(name)}
-    if CONFIG.get("max_connections") is not None:
-        options["max_connections"] = CONFIG["max_connections"]
+    options |= {name: CONFIG[name] for name in ("max_connections", "share_reads") if CONFIG.get(name) is not None}
+    if CONFIG.get("attempt_hook"):
+        options["on_attempt"] = ATTEMPTS.append
     return options | seconds(CONFIG, "timeout", "hedge_delay", "lease", "load_max")
 
 
@@ -82,7 +87,7 @@ def write_value(value):
 def read_arguments(request):
     """Returns the arguments of a method for one key, or of the corresponding operation."""
     arguments = {"key": read_key(request["key"]), **seconds(request, "ttl", "timeout")}
-    unconverted = ("keep_ttl", "tags", "if_absent", "if_present", "lock")
+    unconverted = ("keep_ttl", "tags", "if_absent", "if_present", "lock", "consistency")
     arguments |= {name: request[name] for name in unconverted if request.get(name)}
     arguments |= {name: int(request[name]) for name in ("by", "version", "if_version") if request.get(name) is not None}
     if "value" in request:
@@ -149,6 +154,12 @@ def write_event(event):
     if event.entry is not None:
         fields["value"] = write_value(event.entry.value)
     return fields
+
+
+def write_attempt(attempt: quorate.Attempt) -> dict[str, object]:
+    has_failed = isinstance(attempt.result, str) and attempt.result != "cancelled"
+    result = "failed" if has_failed else attempt.result
+    return {"kind": attempt.kind, "result": result, "duration_ms": attempt.duration * 1000}
 
 
 def scan_arguments(request):
@@ -261,6 +272,9 @@ class SyncHttpDriver(SyncDriver):
         self.client.remove_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
 
+    def attempts(self, request):
+        return [write_attempt(attempt) for attempt in ATTEMPTS]
+
     def debug_strings(self, request):
         return debug_strings(self.client)
 
@@ -274,21 +288,25 @@ class AsyncHttpDriver(AsyncDriver):
     def __init__(self):
         self.client = quorate.asyncio.Client(CONFIG["endpoints"], **client_options())
         self.watches = {}
-        self.lock_tasks = {}
+        self.cancellable_tasks = {}
         super().__init__(self.client)
 
     async def call(self, request):
-        return write_result(await CALLS[request["op"]](self.client, with_lock(request, self.locks)))
+        call = CALLS[request["op"]](self.client, with_lock(request, self.locks))
+        return write_result(await (self.cancellable(request, call) if request.get("cancellable") else call))
 
     async def lock(self, request):
-        self.lock_tasks[request["id"]] = asyncio.current_task()
+        return await self.cancellable(request, self.lock_with(client_for_lock(self.client, request), request))
+
+    async def cancellable(self, request, call):
+        self.cancellable_tasks[request["id"]] = asyncio.current_task()
         try:
-            return await self.lock_with(client_for_lock(self.client, request), request)
+            return await call
         except asyncio.CancelledError:
             raise Cancelled from None
 
     async def cancel_lock(self, request):
-        return self.lock_tasks[request["handle"]].cancel()
+        return self.cancellable_tasks[request["handle"]].cancel()
 
     async def close(self, request):
         await self.client.aclose()
@@ -336,6 +354,9 @@ class AsyncHttpDriver(AsyncDriver):
     async def remove_voter(self, request):
         await self.client.remove_voter(request["group"], request["node"], **seconds(request, "timeout"))
         return True
+
+    async def attempts(self, request):
+        return [write_attempt(attempt) for attempt in ATTEMPTS]
 
     async def debug_strings(self, request):
         return debug_strings(self.client)
