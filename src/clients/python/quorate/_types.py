@@ -160,6 +160,9 @@ class Attempt:
     endpoint: str
     """The URL. For a host name, the address follows it: `http://cache:7070 (10.0.0.7)`."""
     duration: float
+    """In seconds, including the time for which the attempt has waited for a connection."""
     result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"]
-    """The HTTP status, or the reason why there is none. A `lost` request may have reached its node."""
+    """The status of a complete, well-formed response, or the reason why there is none. A `lost` request may have reached
+    its node. `cancelled` means that the call has stopped waiting for the attempt.
+    """
     kind: Literal["first", "retry", "hedge"]

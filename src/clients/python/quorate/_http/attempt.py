@@ -37,6 +37,7 @@ class Attempt:
         self, endpoint: Endpoint, request: Request[Any], waiter: Waiter, hedge_delay: float, *, may_queue: bool
     ) -> None:
         self.endpoint = endpoint
+        self.created_at = monotonic()
         self._request = request
         self._waiter = waiter
         self._hedge_delay = hedge_delay

@@ -156,8 +156,14 @@ class Call(Generic[T]):
                 continue
             if attempt.result is None:
                 attempt.advance(now)
-            if attempt.result is not None and (reply := self._finish(attempt, attempt.result)):
-                return reply
+            if attempt.result is None:
+                continue
+
+            try:
+                if reply := self._finish(attempt, attempt.result):
+                    return reply
+            finally:
+                self._report(attempt)  # Only now is it known whether the response was well formed.
         return None
 
     def _move(self, waiting: Attempt, now: float) -> bool:
@@ -272,7 +278,7 @@ class Call(Generic[T]):
     def _report(self, attempt: Attempt) -> None:
         """Passes an attempt that has ended to the application's hook."""
         hook = self._transport.options.on_attempt
-        if hook is None or attempt.started_at is None or self._request.is_background:
+        if hook is None or self._request.is_background:
             return
 
         result: int | Literal["unreachable", "certificate-rejected", "lost", "cancelled"] = "cancelled"
@@ -283,7 +289,7 @@ class Call(Generic[T]):
             kind = "hedge"
 
         try:
-            hook(_types.Attempt(attempt.endpoint.label, monotonic() - attempt.started_at, result, kind))
+            hook(_types.Attempt(attempt.endpoint.label, monotonic() - attempt.created_at, result, kind))
         except Exception:
             _log.warning("on_attempt has failed, which does not affect the call", exc_info=True)
 
@@ -291,7 +297,6 @@ class Call(Generic[T]):
         """Evaluates an attempt that has ended. If it settles the call, this returns the reply or raises the refusal."""
         has_overtaken = attempt is not self._in_flight[0]
         self._in_flight.remove(attempt)
-        self._report(attempt)
 
         endpoint = attempt.endpoint
         if isinstance(response, NoResponse):
@@ -316,7 +321,7 @@ class Call(Generic[T]):
             endpoint.restore()
 
         if refusal is None or self._is_expected(refusal, response):
-            reply = self._parse(endpoint, response)
+            reply = self._parse(attempt, response)
             if reply is not None:
                 self._record_duration(attempt, response)
                 if has_overtaken:
@@ -340,14 +345,16 @@ class Call(Generic[T]):
             return response.cluster_time_ms is not None
         return self._request.accepts_miss and refusal.type == "miss"
 
-    def _parse(self, endpoint: Endpoint, response: Response) -> Reply[T] | None:
+    def _parse(self, attempt: Attempt, response: Response) -> Reply[T] | None:
+        endpoint = attempt.endpoint
         try:
             return Reply(self._request.parse(response), endpoint, self._is_uncertain or self._is_sent_in_flight())
         except Incomplete as incomplete:
             self._retry(endpoint, incomplete.refusal)
         except MALFORMED as error:
             reason = f"{endpoint.label}: the response is malformed ({type(error).__name__})"
-            self._record_no_response(endpoint, NoResponse(Fault.LOST, reason))
+            attempt.result = NoResponse(Fault.LOST, reason)
+            self._record_no_response(endpoint, attempt.result)
         return None
 
     def _record_duration(self, attempt: Attempt, final: Response) -> None:

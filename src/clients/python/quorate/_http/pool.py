@@ -10,7 +10,7 @@ from time import monotonic
 from .connection import Connection
 from .drivers import Waiter
 
-_IDLE_SECONDS_MAX = 60  # A firewall may have forgotten an older connection without closing it.
+_IDLE_SECONDS_MAX = 30  # A firewall may have forgotten an older connection without closing it.
 
 
 class Ticket:
