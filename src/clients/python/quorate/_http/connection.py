@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import functools
 import os
 import socket
 import ssl
@@ -14,6 +15,11 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from .drivers import Interest
 
 _READ_BYTES = 64 * 1024
+
+
+@functools.lru_cache
+def _header_name(name: bytes) -> str:
+    return name.decode("latin-1").lower()
 
 
 class ResponseReader:
@@ -51,7 +57,7 @@ class ResponseReader:
             raise ValueError("a second response to one request")
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
+        self.headers[_header_name(name)] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         self.status = self._parser.get_status_code()

@@ -18,6 +18,7 @@ from . import refusals
 from .messages import Response
 
 _PATH_KEY = re.compile(rb"[ -.0-~]{1,1024}")  # Printable ASCII, except `/`.
+_ESCAPES = [quote(chr(byte), safe="") for byte in range(128)]
 _NODE_SECONDS_MAX = 60
 _TTL_SECONDS_MAX = 100 * 365 * 86_400
 _RAW_BYTES_MIN = 1024  # Below this size, base64 costs next to nothing.
@@ -33,6 +34,13 @@ class Put(Set):
 
 
 def to_json(document: object) -> bytes:
+    """Encodes a part of a request. An application's value is always inside it, and never the document itself."""
+    # Base64 needs no escapes, and the encoder's search for them would take longer than all other work of a large write.
+    if isinstance(document, dict) and "value_b64" in document:
+        others = {name: field for name, field in document.items() if name != "value_b64"}
+        rest = b"," + to_json(others)[1:] if others else b"}"
+        return b'{"value_b64":"%b"%b' % (document["value_b64"].encode(), rest)
+
     text = _encoder.encode(document)
     check_dict_keys(document)
     return text.encode()
@@ -51,7 +59,7 @@ def key_bytes(key: Key) -> bytes:
 def key_location(key: bytes) -> tuple[str, dict[str, str]]:
     """Returns the last segment of a key's path, and its headers. A key that a proxy might normalise uses a header."""
     if _PATH_KEY.fullmatch(key) and key not in (b".", b".."):
-        return quote(key, safe=""), {}
+        return key.decode().translate(_ESCAPES), {}
     return "", {"X-Quorate-Key": b64encode(key).decode()}
 
 
