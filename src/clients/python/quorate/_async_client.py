@@ -109,10 +109,10 @@ class Client(BaseCache):
         self, key: Key, *, timeout: Duration | None = None, consistency: Consistency | None = None
     ) -> Entry | None:
         """Returns the entry of a key, or None if it is missing. By default, it sees every acknowledged write."""
-        if self._shared_reads is None:
-            entry = await api.get(self._transport, key, timeout, consistency)
-        else:
+        if self._shared_reads is not None and self._shared_reads.admits_read():
             entry = await self._shared_reads.get(key, timeout, consistency)
+        else:
+            entry = await api.get(self._transport, key, timeout, consistency)
         return entry and self._values.decode_entry(entry)
 
     async def set(

@@ -48,13 +48,12 @@ class NodeTests(ScriptedTestCase):
         await self.client.set_many(stored, tags="t")
         self.addAsyncCleanup(self.client.delete_many, stored)
         keys = [*stored, self.key, *stored]
-        alone = [await self.client.get(key) for key in keys]
 
         self.attempts.clear()
         shared: list[Any] = await asyncio.gather(*map(self.client.get, keys))
-        self.assertEqual(shared, alone)
         self.assertIsNot(shared[5].value, shared[-2].value)
         self.assertEqual(len(self.attempts), 3)  # The large value is read alone, twice.
+        self.assertEqual(shared, [await self.client.get(key) for key in keys])
 
     async def test_first_reads_of_loads_share_a_request(self) -> None:
         keys = [f"{self.key}:{index}" for index in range(10)]
@@ -81,6 +80,16 @@ class ScriptedTests(ScriptedTestCase):
         await values(await self.connect(endpoint), "a")
         await values(await self.connect(endpoint, share_reads=False), "aa")
         self.assertEqual(endpoint.routes(), ["GET /v1/kv/default/a"] * 3)
+
+    async def test_series_of_lone_reads_stops_the_gathering_until_reads_overlap(self) -> None:
+        endpoint = await self.endpoint(echo)
+        client = await self.connect(endpoint)
+        for _ in range(10):
+            await client.get("x")
+
+        await values(client, "abc")
+        await values(client, "def")
+        self.assertEqual(sorted(map(keys_of, endpoint.requests[10:])), ["", "bc", "def"])
 
     async def test_only_reads_with_equal_options_and_tokens_share(self) -> None:
         endpoint = await self.endpoint(echo)

@@ -29,6 +29,9 @@ class Budget:
     def end_call(self) -> None:
         self._calls -= 1
 
+    def has_calls(self) -> bool:
+        return self._calls > 0
+
     def try_hedge(self) -> bool:
         """Charges a hedge and returns True, unless the debt would exceed the burst."""
         if self._debt == 0:

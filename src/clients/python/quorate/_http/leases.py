@@ -58,7 +58,7 @@ async def read(
         return response.body, is_refresh_due(encoding.read_entry(response.json()), refresh_ms)
 
     token, endpoint, data = None, None, None
-    if shared_reads is None:
+    if shared_reads is None or not shared_reads.admits_read():
         deadline = monotonic() + transport.options.call_timeout(timeout) + wait_ms / 1000
     else:
         token, deadline, endpoint, entry = await shared_reads.read(key, timeout)

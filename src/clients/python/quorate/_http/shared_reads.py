@@ -27,6 +27,7 @@ from .options import Token
 from .transport import Transport
 
 _READS_MAX = 128
+_LONE_READS_MAX = 10  # After this many reads without company, the next one does not wait for the end of its turn.
 _PAUSE_SECONDS = 60  # A node that does not know shared reads stops them for this long.
 
 
@@ -55,6 +56,15 @@ class SharedReads:
         self._transport = transport
         self._open: dict[Hashable, _Group] = {}  # The groups that can be joined, by what their reads have in common.
         self._paused_until = -math.inf
+        self._lone_reads = 0  # The latest reads in a row that have found no other call.
+
+    def admits_read(self) -> bool:
+        """Counts a new read, and returns whether it should use `get` or `read`, rather than be sent alone at once.
+
+        Gathering costs a turn of the loop, which would slow down a program that makes one call after another.
+        """
+        self._lone_reads = 0 if self._open or self._transport.budget.has_calls() else self._lone_reads + 1
+        return self._lone_reads <= _LONE_READS_MAX and monotonic() >= self._paused_until
 
     async def get(self, key: Key, timeout: Duration | None, consistency: Consistency | None) -> Entry | None:
         token, deadline, endpoint, entry = await self.read(key, timeout, api.consistency_query(consistency))
@@ -76,8 +86,6 @@ class SharedReads:
         group = self._open.get(common)
         if group is not None and len(group.reads) < _READS_MAX:
             group.reads.append((key, result))
-        elif (now := monotonic()) < self._paused_until:
-            return Shared(token, now + seconds, None, None)
         else:
             # The first caller lets the other tasks of this turn run, and then dispatches the group.
             group = self._open[common] = _Group(timeout, query, token)
