@@ -5,6 +5,8 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 )
@@ -14,6 +16,10 @@ func TestEndpointForms(t *testing.T) {
 		"node1":                              "http://node1:7070",
 		"node1:7071":                         "http://node1:7071",
 		"[::1]":                              "http://[::1]:7070",
+		"[fe80::1%eth0]:7071":                "http://[fe80::1%25eth0]:7071",
+		"[fe80::1%25]":                       "http://[fe80::1%2525]:7070",
+		"http://[fe80::1%25eth0]/a%20b":      "http://[fe80::1%25eth0]/a%20b",
+		"http://[::1]/a%20b":                 "http://[::1]/a%20b",
 		"http://node1":                       "http://node1",
 		"https://node1:443":                  "https://node1",
 		"https://node1:80":                   "https://node1:80",
@@ -23,6 +29,19 @@ func TestEndpointForms(t *testing.T) {
 		succeeds(t, err)
 		equal(t, text, base, expected)
 	}
+}
+
+func TestZoneIsDialledButNeitherSentNorVerified(t *testing.T) {
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		equal(t, "the header Host", r.Host, "[::1]:7070")
+		respond(200, counterResponse)(w, r)
+	}))
+	t.Cleanup(server.Close)
+
+	options := Options{Endpoints: []string{"[::1%eth0]:7070"}, TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	options.TLS.RootCAs.AddCert(server.Certificate())
+	s := simulate(t, options, map[string]*fakeNode{"::1%eth0": {Server: server}})
+	succeeds(t, <-s.get(background, "k"))
 }
 
 func TestBadEndpointIsRefusedWithoutItsCredentials(t *testing.T) {

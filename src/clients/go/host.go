@@ -47,7 +47,7 @@ func parseEndpoint(text, defaultScheme string) (string, error) {
 	if !hasScheme {
 		full = defaultScheme + "://" + text
 	}
-	parsed, err := url.Parse(full)
+	parsed, err := url.Parse(escapeZone(full))
 	if err != nil || (parsed.Scheme != "http" && parsed.Scheme != "https") || parsed.Hostname() == "" ||
 		(strings.Contains(parsed.Hostname(), ":") && !strings.HasPrefix(parsed.Host, "[")) {
 		return "", invalid("the endpoint %q is not HOST, HOST:PORT, [IPV6]:PORT, or an http or https URL", text)
@@ -68,16 +68,29 @@ func parseEndpoint(text, defaultScheme string) (string, error) {
 	return strings.TrimRight(parsed.String(), "/"), nil
 }
 
+// escapeZone converts the zone of an IPv6 address, as in [fe80::1%eth0], to the form for a URL, which has "%25".
+func escapeZone(text string) string {
+	address, zone, hasZone := strings.Cut(text, "%")
+	isEscaped := strings.HasPrefix(zone, "25") && !strings.HasPrefix(zone, "25]")
+	if !hasZone || isEscaped || !strings.Contains(address, "://[") || strings.Contains(address, "]") {
+		return text
+	}
+	return address + "%25" + zone
+}
+
 // newHost takes a result of parseEndpoint.
 func (c *Client) newHost(base, clusterID string) *host {
 	parsed, _ := url.Parse(base)
 	h := &host{
-		client: c, base: base, authority: parsed.Host, pathPrefix: parsed.EscapedPath(), port: parsed.Port(),
-		clusterID: clusterID,
+		client: c, base: base, pathPrefix: parsed.EscapedPath(), port: parsed.Port(), clusterID: clusterID,
 	}
 	if h.port == "" {
 		h.port = defaultPortOf(parsed.Scheme)
 	}
+
+	// A zone names an interface of this machine, so only the dial uses it.
+	serverName, zone, _ := strings.Cut(parsed.Hostname(), "%")
+	h.authority = strings.Replace(parsed.Host, "%"+zone, "", 1)
 
 	if parsed.Scheme == "https" {
 		h.tls = &tls.Config{}
@@ -87,7 +100,7 @@ func (c *Client) newHost(base, clusterID string) *host {
 		// The client speaks only HTTP/1.1, so it must not offer another protocol.
 		h.tls.NextProtos = nil
 		if h.tls.ServerName == "" {
-			h.tls.ServerName = parsed.Hostname()
+			h.tls.ServerName = serverName
 		}
 	}
 
