@@ -168,6 +168,12 @@ func (a *attempt) setConnection(conn *connection) bool {
 	return !a.isCanceled()
 }
 
+func (a *attempt) hasConnection() bool {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return a.conn != nil
+}
+
 // cancel interrupts an attempt that has left the queue, or ends its stream.
 func (a *attempt) cancel() {
 	a.mutex.Lock()

@@ -26,37 +26,63 @@ type Result struct {
 // is applied at most once, but the batch is not atomic. Check the Err of every result: the call itself fails only
 // if the cluster has returned no results at all.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
-	return c.batch(ctx, ops, nil)
+	results, _, err := c.batch(ctx, ops, "")
+	return results, err
 }
 
-func (c *Client) batch(ctx context.Context, ops []Op, options []ReadOption) ([]Result, error) {
-	encoded, err := c.encodeOps(ops)
-	if err != nil || len(ops) == 0 {
-		return nil, err
+// batch also returns the endpoint that has sent the final response, if there was one.
+func (c *Client) batch(ctx context.Context, ops []Op, consistency Consistency) ([]Result, *endpoint, error) {
+	if len(ops) == 0 {
+		return nil, nil, nil
 	}
-	r := newRequest(classOf(ops), http.MethodPost, "/v1/batch").with(options)
-	if err := r.setBody(object{"operations": encoded}); err != nil {
-		return nil, err
+	r, err := c.batchRequest(ops)
+	if err != nil {
+		return nil, nil, err
 	}
 
 	collected := batchResults{ops: ops}
-	r.routingKey = &ops[0].key
-	r.merge = collected.merge
+	r.with(consistency).merge = collected.merge
+
+	response, err := c.do(ctx, r)
+	switch {
+	case collected.results == nil:
+		return nil, nil, err
+	case err != nil:
+		return collected.finish(errors.Is(err, ErrUnknownOutcome)), nil, nil
+	}
+	return collected.finish(response.mayBeApplied), response.endpoint, nil
+}
+
+// batchRequest returns a request whose response has a []opResult.
+func (c *Client) batchRequest(ops []Op) (*request, error) {
+	r, err := c.operationsRequest(classOf(ops), "/v1/batch", ops)
+	if err != nil {
+		return nil, err
+	}
+
 	r.decode = func(data []byte) (any, error) {
-		var body struct {
+		// With its final capacity, the slice is not copied while it is decoded.
+		body := struct {
 			Results []resultBody `json:"results"`
-		}
+		}{make([]resultBody, 0, len(ops))}
 		if err := json.Unmarshal(data, &body); err != nil {
 			return nil, err
 		}
 		return decodeResults(ops, body.Results)
 	}
+	return r, nil
+}
 
-	response, err := c.do(ctx, r)
-	if collected.results == nil {
+// operationsRequest returns a request with at least one operation.
+func (c *Client) operationsRequest(class class, path string, ops []Op) (*request, error) {
+	encoded, err := c.encodeOps(ops)
+	if err != nil {
 		return nil, err
 	}
-	return collected.finish(errors.Is(err, ErrUnknownOutcome) || (err == nil && response.mayBeApplied)), nil
+
+	r := newRequest(class, http.MethodPost, path)
+	r.routingKey = &ops[0].key
+	return r, r.setBody(object{"operations": encoded})
 }
 
 // resultBody is an element of "results": a success or a problem. Stored means that the cluster has stored

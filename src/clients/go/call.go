@@ -70,7 +70,7 @@ func (c *Client) newCall(r *request, times timing) *call {
 		client: c, request: r, timing: times, ended: make(chan *attempt), wake: newSignal(), needed: AttemptFirst,
 		quickCalls: c.quickCallsOf(r),
 	}
-	if r.endpoints == nil {
+	if created.hosts = r.hosts; r.hosts == nil && r.endpoints == nil {
 		created.hosts = c.preference(r.routingKey)
 	}
 	for _, e := range r.endpoints {
@@ -111,6 +111,8 @@ func (c *call) awaitSettlement(ctx context.Context) *response {
 		timer := c.client.system.at(earlier(wakeAt, c.currentDeadline()), c.wake.send)
 		select {
 		case ended = <-c.ended:
+		case inquirer := <-c.request.inquiries:
+			inquirer <- c.failureSoFar()
 		case <-c.wake:
 		case <-lookupEnded:
 		case <-ctx.Done():
@@ -506,6 +508,17 @@ func (c *call) failure(ctx context.Context) error {
 		failure.Outcome = ErrNotApplied
 	}
 	return &failure
+}
+
+// failureSoFar returns the error for a caller of a shared read whose own deadline has passed. The call continues.
+func (c *call) failureSoFar() error {
+	ended := *c
+	ended.deadline = c.client.system.now()
+	for _, a := range c.inFlight {
+		ended.wasSent = ended.wasSent || a.hasConnection()
+		ended.wasQueued = ended.wasQueued || a.startedAt().IsZero()
+	}
+	return ended.failure(context.Background())
 }
 
 // connectionFailure returns the error of a call that has sent nothing.

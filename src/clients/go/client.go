@@ -34,6 +34,9 @@ type Options struct {
 	MaxConnections int
 	// Discovery makes the client learn the other nodes, and send each call to a node that stores its key.
 	Discovery bool
+	// DisableSharedReads gives each Get, and each read of GetOrLoad, a request of its own. By default, concurrent
+	// reads share requests, and each keeps its own deadline, cancellation and result.
+	DisableSharedReads bool
 	// OnAttempt is called at the end of each attempt, for example to feed metrics. It must be safe for concurrent
 	// use, and quick, because the call waits for it. A panic in it is ignored.
 	OnAttempt func(Attempt)
@@ -49,14 +52,15 @@ type Client struct {
 	lifetime context.Context
 	close    context.CancelFunc
 
-	clock     clusterClock
-	probes    sharedProbes
-	names     hostNames
-	budget    hedgeBudget
-	discovery discovery
-	flights   flights
-	breaker   breaker
-	releases  pendingReleases
+	clock       clusterClock
+	probes      sharedProbes
+	names       hostNames
+	budget      hedgeBudget
+	discovery   discovery
+	flights     flights
+	breaker     breaker
+	releases    pendingReleases
+	sharedReads sharedReads
 
 	// Reads and writes count separately, because only writes wait for the disks. Both are nil if the hedge delay is fixed.
 	quickReads, quickWrites *quickCalls
@@ -96,7 +100,7 @@ func New(options Options) (*Client, error) {
 		defaultScheme = "https"
 	}
 
-	c := &Client{options: options, system: realSystem()}
+	c := &Client{options: options, system: realSystem(), sharedReads: sharedReads{lanes: map[laneKey]*lane{}}}
 	if !isHedgeDelayFixed {
 		c.quickReads, c.quickWrites = newQuickCalls(), newQuickCalls()
 	}

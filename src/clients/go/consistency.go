@@ -13,17 +13,23 @@ const (
 )
 
 // ReadOption is an option of Get and GetMany. Each Consistency is one.
-type ReadOption interface{ applyTo(*request) }
+type ReadOption interface{ consistency() Consistency }
 
-func (level Consistency) applyTo(r *request) {
-	if level != "" {
-		r.query.Set("consistency", string(level))
+func (level Consistency) consistency() Consistency { return level }
+
+// consistencyOf returns the last level among the options, or the zero value.
+func consistencyOf(options []ReadOption) (level Consistency) {
+	for _, option := range options {
+		if option.consistency() != "" {
+			level = option.consistency()
+		}
 	}
+	return level
 }
 
-func (r *request) with(options []ReadOption) *request {
-	for _, option := range options {
-		option.applyTo(r)
+func (r *request) with(level Consistency) *request {
+	if level != "" {
+		r.query.Set("consistency", string(level))
 	}
 	return r
 }

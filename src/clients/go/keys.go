@@ -16,10 +16,10 @@ type Written struct {
 }
 
 // Get reads a key, and fails with ErrMiss if it is missing. The read sees every write that was acknowledged before,
-// unless it names another Consistency.
+// unless it names another Consistency. Concurrent reads may share a request.
 func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
-	body, err := fetch[entryBody](ctx, c, c.keyRequest(classRead, http.MethodGet, key).with(options))
-	return body.entry(), err
+	result := c.read(ctx, key, consistencyOf(options))
+	return result.entry, result.err
 }
 
 // Set writes a value: a string, a []byte, a Value, or anything else as JSON. It replaces the key's TTL and tags.

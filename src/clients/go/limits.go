@@ -43,6 +43,15 @@ const (
 	// server's default limit, so that a batch fits into a call's timeout and is cheap to repeat.
 	batchBytesMax = 1 << 20
 
+	// readsBeforeSharing is the number of requests in flight from which later reads gather for a shared one.
+	readsBeforeSharing = 2
+	// gatherMax is the longest that reads gather, so that a silent request delays no other.
+	gatherMax = time.Millisecond
+	// sharedReadsMax limits the reads of one shared request.
+	sharedReadsMax = 128
+	// sharingPause is how long reads go alone after a node has refused a shared request with 400, as an older one does.
+	sharingPause = time.Minute
+
 	// probeInterval is the least time between two background probes of an avoided endpoint, and before the first.
 	probeInterval = time.Second
 	// A background probe ends after probeTimeoutMin, or after probeHedgeDelays hedge delays if that is longer.

@@ -222,24 +222,21 @@ func (l *loading) read(ctx context.Context, wait time.Duration) (found lookup, e
 	}()
 
 	for waits := 0; ; waits++ {
-		r := l.client.keyRequest(classRead, http.MethodGet, l.key)
-		r.decode = decodeAs[entryBody]
-		response, err := l.client.do(ctx, r)
-		if err != nil && !errors.Is(err, ErrMiss) {
-			return lookup{}, err
+		read := l.client.read(ctx, l.key, "")
+		if read.err != nil && !errors.Is(read.err, ErrMiss) {
+			return lookup{}, read.err
 		}
 
-		if err == nil {
-			entry := response.body.(entryBody).entry()
-			if l.options.needsRefresh(entry) {
-				if found, err := l.requestLease(ctx, response.endpoint, 0); err == nil {
+		if read.err == nil {
+			if l.options.needsRefresh(read.entry) {
+				if found, err := l.requestLease(ctx, read.responder, 0); err == nil {
 					return found, nil
 				}
 			}
-			return lookup{cached: entry.Value}, nil
+			return lookup{cached: read.entry.Value}, nil
 		}
 
-		found, err := l.requestLease(ctx, response.endpoint, wait)
+		found, err := l.requestLease(ctx, read.responder, wait)
 		var refusal *Error
 		if !errors.As(err, &refusal) || !refusal.transient {
 			return found, err

@@ -12,17 +12,23 @@ import (
 // GetMany reads any number of keys, and returns the entries of those that exist. The entries are not a snapshot. It
 // fails if any read fails. Each batch is a call with its own timeout.
 func (c *Client) GetMany(ctx context.Context, keys []string, options ...ReadOption) (map[string]Entry, error) {
+	entries, _, err := c.getMany(ctx, keys, consistencyOf(options))
+	return entries, err
+}
+
+// getMany also returns the endpoint that has served the last batch.
+func (c *Client) getMany(ctx context.Context, keys []string, level Consistency) (map[string]Entry, *endpoint, error) {
 	ops := make([]Op, len(keys))
 	for i, key := range keys {
 		ops[i] = OpGet(key)
 	}
 
 	entries := make(map[string]Entry, len(keys))
-	series := batchSeries{client: c, options: options, onSuccess: func(r Result) { entries[r.Key] = r.Entry }}
+	series := batchSeries{client: c, consistency: level, onSuccess: func(r Result) { entries[r.Key] = r.Entry }}
 	if err := series.run(ctx, ops); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return entries, nil
+	return entries, series.responder, nil
 }
 
 // SetMany writes any number of values, like Set, and takes the options TTL, KeepTTL and Tags. It fails if any write
@@ -58,9 +64,11 @@ func (c *Client) DeleteMany(ctx context.Context, keys []string) (existed int, er
 
 // batchSeries executes operations that are either all reads or all writes.
 type batchSeries struct {
-	client    *Client
-	options   []ReadOption
-	onSuccess func(Result)
+	client      *Client
+	consistency Consistency
+	onSuccess   func(Result)
+	// responder has sent the latest final response.
+	responder *endpoint
 	// mayBeApplied is set once any write has succeeded or has the outcome unknown.
 	mayBeApplied bool
 }
@@ -83,7 +91,8 @@ func (s *batchSeries) run(ctx context.Context, ops []Op) error {
 
 func (s *batchSeries) send(ctx context.Context, ops []Op) error {
 	// The client cannot know the limit on a request, which depends on the node's --value-max and on any proxy.
-	results, err := s.client.batch(ctx, ops, s.options)
+	results, responder, err := s.client.batch(ctx, ops, s.consistency)
+	s.responder = responder
 	if isTooLarge(err) && !errors.Is(err, ErrUnknownOutcome) && len(ops) > 1 {
 		if err := s.send(ctx, ops[:len(ops)/2]); err != nil {
 			return err

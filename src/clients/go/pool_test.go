@@ -28,7 +28,8 @@ func TestNegativeConnectionLimitIsRefused(t *testing.T) {
 func TestAttemptsQueueInOrderForAConnection(t *testing.T) {
 	released := make(chan struct{})
 	node := newNode(t, respondAfter(released))
-	s := simulate(t, Options{Endpoints: []string{firstIP}, MaxConnections: 1}, map[string]*fakeNode{firstIP: node})
+	options := Options{Endpoints: []string{firstIP}, MaxConnections: 1, DisableSharedReads: true}
+	s := simulate(t, options, map[string]*fakeNode{firstIP: node})
 
 	calls := []<-chan error{s.get(background, "0")}
 	s.awaitTimer(300 * ms)

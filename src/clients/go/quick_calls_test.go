@@ -198,7 +198,7 @@ func TestOtherRulesForTheDelayApplyAfterQuickCalls(t *testing.T) {
 }
 
 func TestTimeInTheQueueNeitherCountsNorDelaysTheHedge(t *testing.T) {
-	r := newPacedRun(t, Options{MaxConnections: 1})
+	r := newPacedRun(t, Options{MaxConnections: 1, DisableSharedReads: true})
 	r.makeCalls(readCall, 10, 0)
 	ended := make(chan error, 3)
 	for count := 0; count < 3; count++ {

@@ -61,6 +61,8 @@ type request struct {
 
 	// routingKey is the key whose replicas are preferred, if there is one.
 	routingKey *string
+	// hosts is the client's order of preference, if the caller has already determined it.
+	hosts []*host
 	// endpoints replaces the client's order of preference.
 	endpoints []*endpoint
 	// wait is the time for which a node may delay its response on purpose.
@@ -74,6 +76,8 @@ type request struct {
 	decode func([]byte) (any, error)
 	// merge collects the results of a batch. It returns a transient refusal if the batch must be repeated.
 	merge func(*response) *Error
+	// inquiries has the channels to which the call must send the error that it would have if its deadline were now.
+	inquiries <-chan chan<- error
 	// streamContext is the lifetime of a watch, whose response outlives the call.
 	streamContext context.Context
 }
@@ -200,21 +204,32 @@ type timing struct {
 	hedgeDelay time.Duration
 }
 
-func (c *Client) timingOf(ctx context.Context, r *request) timing {
-	t := timing{start: c.system.now(), timeout: c.timeoutOf(ctx, r.class)}
-	t.deadline = t.start.Add(t.timeout + r.wait)
+// timingOf takes the time for which the request waits on purpose.
+func (c *Client) timingOf(ctx context.Context, class class, wait time.Duration) timing {
+	t := timing{start: c.system.now(), timeout: c.timeoutOf(ctx, class)}
+	t.deadline = t.start.Add(t.timeout + wait)
 	if deadline, ok := ctx.Deadline(); ok {
 		t.deadline = earlier(t.deadline, deadline)
 	}
 
-	third := (t.deadline.Sub(t.start) - r.wait) / 3
-	t.hedgeDelay = shorter(c.options.HedgeDelay, longer(third, hedgeDelayMin))
+	t.hedgeDelay = c.hedgeDelayWithin(t.deadline.Sub(t.start) - wait)
 	return t
+}
+
+// timingUntil returns the times of a call that has only what is left until a deadline.
+func (c *Client) timingUntil(deadline time.Time) timing {
+	now := c.system.now()
+	left := deadline.Sub(now)
+	return timing{start: now, deadline: deadline, timeout: left, hedgeDelay: c.hedgeDelayWithin(left)}
+}
+
+func (c *Client) hedgeDelayWithin(timeout time.Duration) time.Duration {
+	return shorter(c.options.HedgeDelay, longer(timeout/3, hedgeDelayMin))
 }
 
 // do makes a call. If a refusal has ended it, that response is returned with the error.
 func (c *Client) do(ctx context.Context, r *request) (*response, error) {
-	times := c.timingOf(ctx, r)
+	times := c.timingOf(ctx, r.class, r.wait)
 
 	var err error
 	if r.token, err = c.options.Token.current(ctx, times.deadline); err != nil && r.class.isWrite() {
@@ -222,7 +237,11 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 	} else if err != nil {
 		return nil, err
 	}
+	return c.start(ctx, r, times)
+}
 
+// start is do for a request that has its token.
+func (c *Client) start(ctx context.Context, r *request, times timing) (*response, error) {
 	// The node's own timeout is shorter, so that its refusal arrives before the deadline. A fill read or an
 	// invalidation is not hedged, so it gets only half, which leaves time for a second node.
 	serverTimeout := times.timeout / 5 * 4

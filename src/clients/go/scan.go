@@ -66,7 +66,7 @@ func (b pageBody) isComplete() bool { return b.Entries != nil }
 func (s *Scanner) readPage() error {
 	r := newRequest(classRead, http.MethodGet, s.client.namespacePath("kv"))
 	r.query.Set("prefix", s.options.Prefix)
-	s.options.Consistency.applyTo(r)
+	r.with(s.options.Consistency)
 	if s.options.PageSize != 0 {
 		r.query.Set("limit", strconv.Itoa(s.options.PageSize))
 	}

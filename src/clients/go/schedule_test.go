@@ -41,7 +41,7 @@ func TestDeadlineOfTheContextShortensTheHedgeDelay(t *testing.T) {
 
 	r := newRequest(classRead, http.MethodGet, "/")
 	r.wait = time.Hour
-	equal(t, "the delay", client.timingOf(ctx, r).hedgeDelay.Round(time.Minute), time.Hour)
+	equal(t, "the delay", client.timingOf(ctx, r.class, r.wait).hedgeDelay.Round(time.Minute), time.Hour)
 }
 
 func TestEndpointIsAvoidedAWholeDelayAfterACancelledRequest(t *testing.T) {

@@ -3,12 +3,14 @@ package quorate
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -92,6 +94,27 @@ func respond(status int, body string, headers ...string) http.HandlerFunc {
 func refuse(status int, kind Kind, outcome Outcome, headers ...string) http.HandlerFunc {
 	body := fmt.Sprintf(`{"type":"/problems/%s","outcome":"%s"}`, string(kind), string(outcome))
 	return respond(status, body, headers...)
+}
+
+// sentOp is an operation of a batch that a node has received.
+type sentOp struct{ Op, Key string }
+
+func sentOps(body string) []sentOp {
+	var batch struct{ Operations []sentOp }
+	_ = json.Unmarshal([]byte(body), &batch) // Any other body has no operations.
+	return batch.Operations
+}
+
+// respondToEach returns a handler for a batch. The function returns the result of one operation.
+func respondToEach(resultOf func(sentOp) string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		var results []string
+		for _, op := range sentOps(string(body)) {
+			results = append(results, resultOf(op))
+		}
+		respond(200, `{"results":[`+strings.Join(results, ",")+"]}")(w, r)
+	}
 }
 
 func staySilent(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }

@@ -143,7 +143,7 @@ func (c *call) shouldLeave(from *target, now time.Time) bool {
 
 	// A read with ?fill= has no other target, but its caller can start again elsewhere.
 	if c.request.class == classFillRead {
-		return c.client.hasHealthyEndpoint(now)
+		return firstHealthy(c.client.hosts(), now) != nil
 	}
 
 	ranked, _ := c.rank(now)
@@ -155,13 +155,14 @@ func (c *call) shouldLeave(from *target, now time.Time) bool {
 	return false
 }
 
-func (c *Client) hasHealthyEndpoint(now time.Time) bool {
-	for _, h := range c.hosts() {
+// firstHealthy returns the first host with an endpoint that is usable and not avoided, or nil.
+func firstHealthy(hosts []*host, now time.Time) *host {
+	for _, h := range hosts {
 		for _, e := range h.endpoints() {
 			if isUsable, isAvoided := e.status(now); isUsable && !isAvoided {
-				return true
+				return h
 			}
 		}
 	}
-	return false
+	return nil
 }
