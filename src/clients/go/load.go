@@ -194,7 +194,9 @@ func (l *loading) waitAtCluster(ctx context.Context, f *flight) (found lookup, s
 		select {
 		case <-f.done:
 			if f.result.err != nil {
-				l.release(ctx, found.token)
+				if found.token != 0 {
+					l.client.release(ctx, []lease{{key: l.key, token: found.token}})
+				}
 				return lookup{}, f.result, nil
 			}
 		default:

@@ -1,5 +1,6 @@
-// This file implements GetOrLoadMany. It reads the hits with batches. Each other key is then loaded as in GetOrLoad, in
-// a goroutine of its own, and the caller's goroutine combines the loads of those keys into calls of the loader.
+// This file implements GetOrLoadMany. It reads the hits, and acquires the leases of the other keys, with batches. A key
+// whose lease it has not got is then loaded as in GetOrLoad, in a goroutine of its own. The caller's goroutine combines
+// the loads of all keys into calls of the loader.
 
 package quorate
 
@@ -69,9 +70,14 @@ func distinct(keys []string) (result []string) {
 // storableValues refuses a key that was not requested. Such a loader probably returns its rows by another id, and all
 // requested keys would be cached as absent.
 func storableValues[T any](loaded map[string]T, requested []string) (values map[string]Value, err error) {
+	isRequested := make(map[string]bool, len(requested))
+	for _, key := range requested {
+		isRequested[key] = true
+	}
+
 	values = make(map[string]Value, len(loaded))
 	for key, result := range loaded {
-		if !contains(requested, key) {
+		if !isRequested[key] {
 			return nil, invalid("the loader has returned the key %q, which was not requested; use the keys that it gets", key)
 		}
 		if values[key], err = storableValue(result); err != nil {
@@ -87,6 +93,8 @@ type manyLoading struct {
 	options LoadOptions
 	loader  func(context.Context, []string) (map[string]Value, error)
 	values  map[string]Value
+	// failure is the first error of any key.
+	failure error
 }
 
 // keyState is the step that the goroutine of a key has reached.
@@ -109,11 +117,6 @@ type keyEvent struct {
 	result keyResult
 }
 
-type keyResult struct {
-	value Value
-	err   error
-}
-
 // run adds the values of at most loadKeysMax keys.
 func (m *manyLoading) run(ctx context.Context, keys []string) error {
 	if m.options.FailOpen && m.client.hasOutage(keys[0]) {
@@ -121,7 +124,7 @@ func (m *manyLoading) run(ctx context.Context, keys []string) error {
 	}
 
 	ownDeadline := time.Now().Add(m.client.options.Timeout)
-	hits, err := m.client.GetMany(ctx, keys)
+	hits, responder, err := m.client.getMany(ctx, keys, "")
 	if !isCallersTimeout(ctx, err, ownDeadline) {
 		m.client.breaker.record(err)
 	}
@@ -139,7 +142,20 @@ func (m *manyLoading) run(ctx context.Context, keys []string) error {
 			others = append(others, key)
 		}
 	}
-	return m.loadWithLeases(ctx, others)
+	if len(others) == 0 {
+		return nil
+	}
+
+	var granted []lease
+	var ungranted []string
+	for i, result := range m.client.acquireLeases(ctx, responder, others, m.options) {
+		if key := others[i]; result.Lease == "granted" {
+			granted = append(granted, lease{key, result.Fill, hits[key].Value})
+		} else if result.Lease != "absent" {
+			ungranted = append(ungranted, key)
+		}
+	}
+	return m.loadWithLeases(ctx, granted, ungranted)
 }
 
 func (m *manyLoading) loadUncached(ctx context.Context, keys []string) error {
@@ -150,9 +166,16 @@ func (m *manyLoading) loadUncached(ctx context.Context, keys []string) error {
 	return err
 }
 
-// loadWithLeases calls the loader once the first read of every key has ended. It does not wait for the keys that other
-// callers are loading, because those callers may be waiting for the keys of this one.
-func (m *manyLoading) loadWithLeases(ctx context.Context, keys []string) (failure error) {
+// loadWithLeases loads the keys whose leases were granted, and the other keys. It calls the loader once the first read
+// of each of those has ended. It does not wait for the keys that other callers are loading, because those callers may
+// be waiting for the keys of this one.
+func (m *manyLoading) loadWithLeases(ctx context.Context, granted []lease, keys []string) error {
+	var set *leaseSet
+	if len(granted) > 0 {
+		set = m.client.beginLoads(m.options, granted)
+		defer set.abandon()
+	}
+
 	// If the loader panics, the cancellation makes the keys release their leases.
 	keysCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -171,58 +194,83 @@ func (m *manyLoading) loadWithLeases(ctx context.Context, keys []string) (failur
 	}
 
 	var requests []keyEvent
-	for counts[keyDone] < len(keys) {
-		event := <-events
-		setState(event.key, event.state)
-		switch err := event.result.err; {
-		case event.state == keyToLoad:
-			requests = append(requests, event)
-		case event.state == keyDone && err == nil:
-			m.values[event.key] = event.result.value
-		case failure == nil && !errors.Is(err, ErrAbsent):
-			failure = err
-		}
-
-		if len(requests) > 0 && counts[keyReading] == 0 && len(events) == 0 {
-			m.serve(ctx, requests, failure)
+	for set != nil || counts[keyDone] < len(keys) {
+		if (set != nil || len(requests) > 0) && counts[keyReading] == 0 && len(events) == 0 {
+			m.serve(ctx, set, requests)
 			for _, request := range requests {
 				if states[request.key] == keyToLoad {
 					setState(request.key, keyStoring)
 				}
 			}
-			requests = nil
+			set, requests = nil, nil
+		} else {
+			event := <-events
+			setState(event.key, event.state)
+			if event.state == keyToLoad {
+				requests = append(requests, event)
+			} else if event.state == keyDone {
+				m.record(event.key, event.result)
+			}
 		}
 
 		// After a failure, only the waits are cancelled, because any other step may have a lease to release.
-		if failure != nil && counts[keyWaiting]+counts[keyDone] == len(keys) {
+		if m.failure != nil && counts[keyWaiting]+counts[keyDone] == len(keys) {
 			cancel()
 		}
 	}
-	return failure
+	return m.failure
 }
 
-// serve replies to the keys that wait for the loader.
-func (m *manyLoading) serve(ctx context.Context, requests []keyEvent, failure error) {
-	keys := make([]string, len(requests))
-	for i, request := range requests {
-		keys[i] = request.key
+func (m *manyLoading) record(key string, result keyResult) {
+	if result.err == nil {
+		m.values[key] = result.value
+	} else if m.failure == nil && !errors.Is(result.err, ErrAbsent) {
+		m.failure = result.err
+	}
+}
+
+// serve calls the loader for the keys that wait for it, and for those of the set, unless that is nil.
+func (m *manyLoading) serve(ctx context.Context, set *leaseSet, requests []keyEvent) {
+	var keys []string
+	for _, request := range requests {
+		keys = append(keys, request.key)
+	}
+	if set != nil {
+		for _, l := range set.leases {
+			keys = append(keys, l.key)
+		}
 	}
 
+	results := m.callLoader(ctx, keys)
+	for i, request := range requests {
+		request.reply <- results[i]
+	}
+	if set != nil {
+		for i, result := range set.finish(ctx, results[len(requests):]) {
+			m.record(set.leases[i].key, result)
+		}
+	}
+}
+
+// callLoader returns a result for each key.
+func (m *manyLoading) callLoader(ctx context.Context, keys []string) []keyResult {
 	var values map[string]Value
 	err := errLoadSkipped
-	if failure == nil && ctx.Err() == nil {
+	if m.failure == nil && ctx.Err() == nil {
 		values, err = m.loader(ctx, keys)
-	} else if failure == nil {
+	} else if m.failure == nil {
 		err = m.client.interruption(ctx)
 	}
 
-	for _, request := range requests {
-		if value, ok := values[request.key]; ok || err != nil {
-			request.reply <- keyResult{value, err}
+	results := make([]keyResult, len(keys))
+	for i, key := range keys {
+		if value, ok := values[key]; ok || err != nil {
+			results[i] = keyResult{value, err}
 		} else {
-			request.reply <- keyResult{err: ErrAbsent}
+			results[i].err = ErrAbsent
 		}
 	}
+	return results
 }
 
 func (m *manyLoading) runKey(ctx context.Context, key string, events chan<- keyEvent) {
