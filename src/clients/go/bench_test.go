@@ -6,6 +6,8 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -60,4 +62,41 @@ func cpuTime() time.Duration {
 	var usage syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// BenchmarkConcurrentGets measures the reads of 1 and of 64 callers, with values of 100 bytes, at the same node.
+func BenchmarkConcurrentGets(b *testing.B) {
+	url := os.Getenv("QUORATE_BENCH_URL")
+	if url == "" {
+		b.Skip("QUORATE_BENCH_URL is not set")
+	}
+	client, err := New(Options{Endpoints: []string{url}})
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer client.Close()
+
+	keys, values := make([]string, 1000), map[string]any{}
+	for i := range keys {
+		keys[i] = "bench:" + strconv.Itoa(i)
+		values[keys[i]] = strings.Repeat("x", 100)
+	}
+	if err := client.SetMany(background, values); err != nil {
+		b.Fatal(err)
+	}
+
+	for _, callers := range []int{1, 64} {
+		b.Run(strconv.Itoa(callers), func(b *testing.B) {
+			start := cpuTime()
+			concurrently(callers, func(first int) {
+				for i := first; i < b.N; i += callers {
+					if _, err := client.Get(background, keys[i%len(keys)]); err != nil {
+						b.Error(err)
+						return
+					}
+				}
+			})
+			b.ReportMetric(float64(cpuTime()-start)/float64(b.N), "cpu-ns/op")
+		})
+	}
 }

@@ -79,12 +79,23 @@ func (a *attempt) exchange(conn *connection) (result *response, isReusable bool,
 		return result, false, err
 	}
 
-	data, err := io.ReadAll(observedReader{incoming.Body, a.recordResponseBytes})
+	data, err := readBody(observedReader{incoming.Body, a.recordResponseBytes}, incoming.ContentLength)
 	if err != nil {
 		return nil, false, err
 	}
 	isReusable = !incoming.Close && conn.reader.Buffered() == 0 && written.isComplete()
 	return result, isReusable, result.parse(data, a.request)
+}
+
+// readBody allocates a body once if its announced length is plausible. That length is negative if there is none.
+func readBody(body io.Reader, length int64) ([]byte, error) {
+	if length < 0 || length > presizedBodyBytesMax {
+		return io.ReadAll(body)
+	}
+
+	data := make([]byte, length)
+	_, err := io.ReadFull(body, data)
+	return data, err
 }
 
 func (r *response) isSuccess() bool { return r.status >= 200 && r.status < 300 }

@@ -124,6 +124,8 @@ const (
 	dialGrace = 2 * time.Second
 	// inlineBodyBytesMax is the largest body that is written before the client reads. It fits into a socket's buffer.
 	inlineBodyBytesMax = 16 << 10
+	// presizedBodyBytesMax is the most memory that is allocated for a response before its body has arrived.
+	presizedBodyBytesMax = 4 << 20
 	// uploadEndWait is how long after a response the upload of a larger body may end, for its connection to be reused.
 	uploadEndWait = 50 * time.Millisecond
 )

@@ -159,9 +159,16 @@ func (c *Client) writeRequest(op Op) (*request, error) {
 	return r, r.setBody(body)
 }
 
+// getBody is the usual read. It is encoded several times as fast as an object, whose names must be sorted.
+type getBody struct {
+	Op        string `json:"op"`
+	Namespace string `json:"ns"`
+	Key       string `json:"key"`
+}
+
 // encodeOps returns the operations as they appear in a batch or a transaction.
-func (c *Client) encodeOps(ops []Op) ([]object, error) {
-	encoded := make([]object, len(ops))
+func (c *Client) encodeOps(ops []Op) ([]any, error) {
+	encoded := make([]any, len(ops))
 	for i, op := range ops {
 		switch {
 		case op.err != nil:
@@ -174,11 +181,17 @@ func (c *Client) encodeOps(ops []Op) ([]object, error) {
 			return nil, invalidWrite("operation %d has FencedBy; use a transaction with the field FencedBy", i)
 		}
 
-		encoded[i] = c.keyFields(op.key)
-		encoded[i]["op"] = op.name
-		for field, value := range op.fields {
-			encoded[i][field] = value
+		if !op.isWrite() && utf8.ValidString(op.key) {
+			encoded[i] = &getBody{op.name, c.options.Namespace, op.key}
+			continue
 		}
+
+		fields := c.keyFields(op.key)
+		fields["op"] = op.name
+		for field, value := range op.fields {
+			fields[field] = value
+		}
+		encoded[i] = fields
 	}
 	return encoded, nil
 }

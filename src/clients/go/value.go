@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -202,9 +203,10 @@ func (b entryBody) entry() Entry {
 
 func (b entryBody) value() Value {
 	if len(b.ValueB64) > 0 {
-		var data []byte
-		if b.ValueB64[0] == '"' && json.Unmarshal(b.ValueB64, &data) == nil {
-			return Value{Bytes, string(data)}
+		if text, isString := unquote(b.ValueB64); isString {
+			if data, err := base64.StdEncoding.DecodeString(text); err == nil {
+				return Value{Bytes, string(data)}
+			}
 		}
 
 		// A collection with a binary element has all its strings in base64. It keeps the name of the field, so that
@@ -212,14 +214,28 @@ func (b entryBody) value() Value {
 		return Value{JSON, `{"value_b64":` + string(b.ValueB64) + "}"}
 	}
 
-	var text string
+	text, isString := unquote(b.Value)
 	switch {
 	case len(b.Value) == 0:
 		return Value{}
-	case b.Value[0] != '"' || json.Unmarshal(b.Value, &text) != nil:
+	case !isString:
 		return Value{JSON, string(b.Value)}
 	case b.ContentType != "":
 		return Value{Bytes, text}
 	}
 	return Value{Text, text}
+}
+
+// unquote takes valid JSON, and returns its text if it is a string. Without an escape, that needs no second parse.
+func unquote(encoded []byte) (string, bool) {
+	if len(encoded) == 0 || encoded[0] != '"' {
+		return "", false
+	}
+	if bytes.IndexByte(encoded, '\\') < 0 {
+		return string(encoded[1 : len(encoded)-1]), true
+	}
+
+	var text string
+	err := json.Unmarshal(encoded, &text)
+	return text, err == nil
 }
