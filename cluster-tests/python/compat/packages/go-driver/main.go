@@ -33,6 +33,8 @@ type config struct {
 	MaxConnections *int     `json:"max_connections"`
 	LeaseMs        int64    `json:"lease_ms"`
 	LoadMaxMs      int64    `json:"load_max_ms"`
+	ShareReads     *bool    `json:"share_reads"`
+	AttemptHook    bool     `json:"attempt_hook"`
 }
 
 type driver struct {
@@ -42,6 +44,21 @@ type driver struct {
 	// handles has the locks, the watches and the functions that cancel a wait, by the id of the request that has
 	// created them.
 	handles sync.Map
+
+	attemptsMutex sync.Mutex
+	attempts      []object
+}
+
+func (d *driver) recordAttempt(attempt quorate.Attempt) {
+	d.attemptsMutex.Lock()
+	defer d.attemptsMutex.Unlock()
+	d.attempts = append(d.attempts, attemptReply(attempt))
+}
+
+func (d *driver) recordedAttempts() []object {
+	d.attemptsMutex.Lock()
+	defer d.attemptsMutex.Unlock()
+	return append([]object{}, d.attempts...)
 }
 
 func newDriver(text string) (*driver, error) {
@@ -57,6 +74,10 @@ func newDriver(text string) (*driver, error) {
 		Discovery:  d.config.Discovery,
 		Timeout:    duration(d.config.TimeoutMs),
 		HedgeDelay: duration(d.config.HedgeDelayMs),
+	}
+	d.options.DisableSharedReads = d.config.ShareReads != nil && !*d.config.ShareReads
+	if d.config.AttemptHook {
+		d.options.OnAttempt = d.recordAttempt
 	}
 	if limit := d.config.MaxConnections; limit != nil && *limit == 0 {
 		return nil, errors.New("max_connections is 0, which Options.MaxConnections would take for the default")

@@ -28,6 +28,12 @@ func (d *driver) execute(r request) (any, error) {
 		ctx, cancel = quorate.WithCallTimeout(ctx, duration(r.TimeoutMs))
 		defer cancel()
 	}
+	if r.Cancellable {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		d.handles.Store(r.ID, cancel)
+	}
 
 	switch r.Op {
 	case "kv_get", "kv_set", "kv_delete", "kv_cas", "kv_incr", "kv_touch":
@@ -90,6 +96,8 @@ func (d *driver) execute(r request) (any, error) {
 			text += fmt.Sprintf("%v %+v %#v %s %q\n", subject, subject, subject, subject, subject)
 		}
 		return text, nil
+	case "attempts":
+		return d.recordedAttempts(), nil
 	case "resources":
 		return object{"tasks": runtime.NumGoroutine()}, nil
 	}
@@ -104,7 +112,7 @@ func (d *driver) executeOnKey(ctx context.Context, r request) (any, error) {
 
 	switch r.Op {
 	case "kv_get":
-		entry, err := d.client.Get(ctx, key)
+		entry, err := d.client.Get(ctx, key, r.Consistency)
 		if errors.Is(err, quorate.ErrMiss) {
 			return nil, nil
 		}
@@ -297,12 +305,6 @@ func (d *driver) lock(ctx context.Context, r request) (any, error) {
 	client, err := d.clientForLock(r)
 	if err != nil {
 		return nil, err
-	}
-
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if r.Cancellable {
-		d.handles.Store(r.ID, cancel)
 	}
 
 	var options []quorate.LockOption

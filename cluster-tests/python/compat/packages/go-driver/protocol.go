@@ -47,6 +47,8 @@ type request struct {
 	FailOpen    bool   `json:"fail_open"`
 	Lossy       bool   `json:"lossy"`
 
+	Consistency quorate.Consistency `json:"consistency"`
+
 	Label       *string `json:"label"`
 	Namespace   string  `json:"namespace"`
 	Cancellable bool    `json:"cancellable"`
@@ -195,6 +197,17 @@ func eventReply(event quorate.Event) object {
 	return reply
 }
 
+func attemptReply(attempt quorate.Attempt) object {
+	reply := object{"kind": attempt.Kind, "result": attempt.Status, "duration_ms": attempt.Duration.Seconds() * 1000}
+	switch attempt.Result {
+	case quorate.AttemptFailed:
+		reply["result"] = "failed"
+	case quorate.AttemptCanceled:
+		reply["result"] = "cancelled"
+	}
+	return reply
+}
+
 func decimal(number uint64) string { return strconv.FormatUint(number, 10) }
 
 func replyOf(op string, result any, err error) object {
@@ -218,6 +231,8 @@ func errorName(op string, err error) string {
 		return "load"
 	} else if !errors.As(err, &failure) {
 		return "other"
+	} else if failure.Kind == quorate.ErrCanceled {
+		return "cancelled"
 	}
 
 	switch op {
@@ -231,8 +246,6 @@ func errorName(op string, err error) string {
 		return string(failure.Kind)
 	case failure.Kind == quorate.ErrLocked:
 		return "lock-timeout"
-	case failure.Kind == quorate.ErrCanceled:
-		return "cancelled"
 	case errors.Is(err, quorate.ErrUnavailable):
 		return "unavailable"
 	}
