@@ -9,9 +9,12 @@ import type { Wait } from "./waiting.js";
 
 /**
  * The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. `token` is set
- * if the read has taken the fill lease.
+ * if the read has taken the fill lease. A lease from a batch has `requests`, which send its further steps in batches.
  */
-export type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
+export type Lookup = { found: { value: unknown } | undefined; token: string | undefined; requests?: LeaseRequests };
+
+/** The steps of a lease after it has been granted. */
+export type LeaseRequests = Pick<Backend, "renewLease" | "releaseLease" | "fill">;
 
 export type Reader = (key: string) => Promise<Lookup>;
 
@@ -41,8 +44,8 @@ export interface Backend {
    */
   read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup>;
   /**
-   * Returns a function like `read` for these keys, whose first call reads all their hits in batches. A backend whose
-   * connection pipelines its reads does not need this.
+   * Returns a function like `read` for these keys, whose first call reads them and takes their leases in batches. A
+   * backend whose connection pipelines its requests does not need this.
    */
   batchReader?(keys: string[], leaseMs: number, call: Settings): Reader;
   /** Returns whether the lease was still valid. */

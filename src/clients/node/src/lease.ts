@@ -2,7 +2,7 @@
 // key. Its owner stores the value with a fill, which the cluster rejects if the key was written or invalidated
 // meanwhile. The other callers in this process wait for the result in the key's `Flight`.
 
-import type { Backend } from "./backend.js";
+import type { LeaseRequests } from "./backend.js";
 import { CacheUnavailable, ignore } from "./errors.js";
 import type { Settings } from "./options.js";
 import { onAbort, until } from "./waiting.js";
@@ -50,7 +50,7 @@ export class Flight {
 }
 
 /** A lease that cannot be released expires soon, so a failure is not reported. */
-export function releaseToken(backend: Backend, key: string, token: string): Promise<unknown> {
+export function releaseToken(backend: LeaseRequests, key: string, token: string): Promise<unknown> {
   return backend.releaseLease(key, token).catch(ignore);
 }
 
@@ -58,7 +58,7 @@ export function releaseToken(backend: Backend, key: string, token: string): Prom
 export class Lease {
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(readonly backend: Backend, readonly key: string, readonly token: string, readonly flight: Flight) {}
+  constructor(readonly backend: LeaseRequests, readonly key: string, readonly token: string, readonly flight: Flight) {}
 
   /**
    * Renews the lease after each third of its duration. If it is lost, or the load has taken `loadMaxMs`, the renewal

@@ -190,9 +190,9 @@ export abstract class LoadingCache {
     }
   }
 
-  #lease(miss: Miss, { found: cached, token }: Lookup): Miss {
+  #lease(miss: Miss, { found: cached, token, requests = this.#backend }: Lookup): Miss {
     const flight = this.#flights.get(miss.key) ?? new Flight(this.#flights, miss.key);
-    const lease = new Lease(this.#backend, miss.key, `${token}`, flight);
+    const lease = new Lease(requests, miss.key, `${token}`, flight);
     return { ...miss, cached, lease: lease.keepRenewed(this.#leaseMs, this.#loadMaxMs) };
   }
 

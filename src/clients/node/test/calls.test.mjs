@@ -304,13 +304,41 @@ test("a failed write of many keys is not_applied only if every write was", async
   }
 });
 
-test("getOrLoadMany reads its hits in a batch, and only a key that is due on its own", async (t) => {
+test("getOrLoadMany reads its hits in a batch, and a key that another caller has refreshed on its own", async (t) => {
   const batch = results(hit({ key: "a" }), hit({ key: "b" }, { expires_in_ms: 5 }), hit({ key: "c" }));
-  const node = await serve(t, batch, { status: 200, body: hit({ key: "new" }) });
+  const fresh = results({ status: 200, lease: "fresh" });
+  const node = await serve(t, batch, fresh, { status: 200, body: hit({ key: "new" }) });
   const values = await connect(t, [node]).getOrLoadMany(["a", "b", "c"], assert.fail, { refreshMs: 10 });
 
   assert.deepEqual([...values.values()], ["a", "new", "c"]);
-  assert.deepEqual(node.requests.map(({ url }) => url.split("?")[0]), ["/v1/batch", "/v1/kv/default/b"]);
+  assert.deepEqual(node.requests.map(({ url }) => url.split("?")[0]), ["/v1/batch", "/v1/fills", "/v1/kv/default/b"]);
+});
+
+const granted = (operations) => results(...operations.map(() => ({ status: 200, lease: "granted", fill: 7 })));
+const missed = (operations) => results(...operations.map(() => problem(404, "miss")));
+const loadAll = (keys) => new Map(keys.map((key) => [key, key]));
+
+test("batched fills are repeated after a transient failure, and each keeps its first final result", async (t) => {
+  const [stored, ended] = [{ status: 200 }, problem(412, "version-mismatch")];
+  const fills = [results(stored, problem(503, "no-leader")), results(ended, stored)];
+  const node = await serve(t, batches([], missed), batches([], granted), ...fills, refusal(404, "miss"));
+  const client = connect(t, [node]);
+  assert.deepEqual(await client.getOrLoadMany(names(2), loadAll), loadAll(names(2)));
+
+  // A fill that counted as rejected would be followed by a release.
+  await client.get("k");
+  assert.deepEqual(node.requests.slice(3).map(({ url }) => url.split("?")[0]), ["/v1/fills", "/v1/kv/default/k"]);
+});
+
+test("batched fills are halved after a 413, and go alone to a node that lacks the route", async (t) => {
+  const seen = [];
+  const refuse = (operations) => (operations.length > 2 ? { status: 413 } : refusal(404, "not-found"));
+  const step = (response) => (response.req.method === "PUT" ? response.end("{}") : batches(seen, refuse)(response));
+  const node = await serve(t, batches([], missed), batches([], granted), step);
+
+  assert.deepEqual(await connect(t, [node]).getOrLoadMany(names(4), loadAll), loadAll(names(4)));
+  assert.deepEqual(sizes(seen), [4, 2, 2]);
+  assert.deepEqual(node.requests.flatMap(({ headers }) => headers["x-quorate-fill"] ?? []), Array(4).fill("7"));
 });
 
 test("getOrLoadMany fails open only for the keys that are unavailable", async (t) => {

@@ -112,7 +112,7 @@ for (const [name, call, hedgeMs] of [
 }
 
 test("time in the queue neither counts nor delays the hedge", async (t) => {
-  const run = new Run(t, { maxConnections: 1 });
+  const run = new Run(t, { shareReads: false, maxConnections: 1 });
   await run.makeCalls(read, times(10, 0));
   run.requests = [];
   run.latencyMs = () => (run.requests.length <= 10 ? 15 : 1000);

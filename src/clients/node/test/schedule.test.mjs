@@ -53,7 +53,7 @@ for (const fault of ["paused", "partitioned"]) {
 test("a response restarts the silence of the requests that are still in flight", async (t) => {
   const simulation = new Simulation(t);
   simulation.faults[A] = "paused";
-  const client = simulation.client([A, B]);
+  const client = simulation.client([A, B], { shareReads: false });
   burst(simulation, 2, () => client.get("slow"));
   await simulation.runUntil(200);
   simulation.requests[0].respond();
@@ -219,7 +219,7 @@ test("a dial to an address that is over 30 s old waits for a lookup, for one hed
 test("attempts queue in order, and time in the queue is not silence", async (t) => {
   const simulation = new Simulation(t);
   simulation.faults[A] = "paused";
-  const client = simulation.client([A, B], { maxConnections: 1 });
+  const client = simulation.client([A, B], { maxConnections: 1, shareReads: false });
   burst(simulation, 4, (i) => client.get(`k${i}`));
 
   for (const time of [299, 598, 897]) {
@@ -236,7 +236,7 @@ for (const [fault, at] of [["paused", 300], ["dead", 0]]) {
   test(`the queue of a ${fault} endpoint moves to another one`, async (t) => {
     const simulation = new Simulation(t);
     simulation.faults[A] = fault;
-    const client = simulation.client([A, B], { maxConnections: 2 });
+    const client = simulation.client([A, B], { maxConnections: 2, shareReads: false });
     burst(simulation, 6, () => client.get("k"));
 
     await simulation.runUntil(1000);

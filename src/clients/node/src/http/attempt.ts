@@ -37,6 +37,7 @@ export class Attempt implements Borrower {
   readonly isExempt: boolean;
   /** The time for which the server may be silent on purpose. */
   readonly #extensionMs: number;
+  readonly #createdAt = performance.now();
   #sentAt = 0;
   #sentAtWall = 0;
   #connection: Connection | undefined;
@@ -93,7 +94,7 @@ export class Attempt implements Borrower {
   }
 
   report(result: AttemptReport["result"]): AttemptReport {
-    const durationMs = this.isQueued ? 0 : performance.now() - this.#sentAt;
+    const durationMs = performance.now() - this.#createdAt;
     return { endpoint: this.endpoint.label, kind: this.kind, result, durationMs };
   }
 

@@ -2,23 +2,24 @@
 // right to do that, and which a fill token identifies. The fill is the write that stores the value with that token.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Backend, Claim, Fill, LockWait, Lookup, Reader } from "../backend.js";
+import type { Backend, Claim, Fill, LeaseRequests, LockWait, Lookup, Reader } from "../backend.js";
 import { Breaker } from "../breaker.js";
 import { CacheUnavailable, full, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
 import { invalid, type Settings } from "../options.js";
 import { type LockHolder, lockHolder } from "../owner.js";
 import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
-import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
+import { BACKOFF_FIRST_MS, type Limits } from "./call.js";
 import type { Request } from "./connections.js";
 import { bodyOf, type Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
+import type { Endpoint } from "./endpoint.js";
+import { FILL_SILENCE_MAX_MS, FillBatches } from "./fills.js";
 import { inBatches } from "./many.js";
+import type { ReadReply, Reads } from "./reads.js";
 import { type Body, isSuccess, problemError, problemType } from "./response.js";
 import type { Operation, OperationResult } from "./types.js";
 import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 
-/** A read with `?fill=` starts again when its node has been silent for this long after the read's wait. */
-const FILL_SILENCE_MAX_MS = 2000;
 const INSUFFICIENT_STORAGE = 507;
 
 type GetResult = OperationResult<{ op: "get"; key: string }>;
@@ -30,7 +31,18 @@ type GetResult = OperationResult<{ op: "get"; key: string }>;
 export class HttpBackend implements Backend {
   readonly #breaker = new Breaker(() => this.#loading(this.#checkReadiness()));
 
-  constructor(private readonly dispatcher: Dispatcher) {}
+  /** The steps of one lease. Their errors have not passed `#loading` yet. */
+  readonly #alone: LeaseRequests = {
+    renewLease: (key, token, leaseMs) => this.#sendWithToken("PATCH", key, token, { op: "touch", ttl_ms: leaseMs }),
+    releaseLease: (key, token) => this.#sendWithToken("DELETE", key, token),
+    fill: (key, token, { data, ttlMs, tags }) => {
+      const value = data ? (parseJson(data.toString()) as Body) : { absent: true };
+      const body = { ...value, ttl_ms: ttlMs, tags: tags.length > 0 ? tags : undefined };
+      return this.#sendWithToken("PUT", key, token, body);
+    },
+  };
+
+  constructor(private readonly dispatcher: Dispatcher, private readonly reads: Reads) {}
 
   encode(value: unknown): Buffer {
     return Buffer.from(stringifyJson(valueFields(value)));
@@ -45,36 +57,30 @@ export class HttpBackend implements Backend {
   }
 
   read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup> {
-    return this.#loading(this.#read(keyBytes(key), leaseMs, call, wait));
+    return this.#loading(this.#read(key, leaseMs, call, wait));
   }
 
   batchReader(keys: string[], leaseMs: number, call: Settings): Reader {
-    let results: Promise<Map<string, GetResult>> | undefined;
+    let lookups: Promise<Map<string, Lookup | Error>> | undefined;
 
     const read = async (key: string): Promise<Lookup> => {
-      const result = (await (results ??= this.#getAll(keys, call))).get(key)!;
-      if (!result.ok) throw result.error;
-
-      // A batch neither grants a lease nor shows a cached absence, so the other keys need their own reads.
-      const entry = result.value;
-      if (entry && !isDue(entry.expiresInMs, call.refreshMs)) return { found: entry, token: undefined };
-      return this.#read(keyBytes(key), leaseMs, call);
+      const lookup = (await (lookups ??= this.#readAll(keys, leaseMs, call))).get(key);
+      if (lookup instanceof Error) throw lookup;
+      return lookup ?? this.#read(key, leaseMs, call);
     };
     return (key) => this.#loading(read(key));
   }
 
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
-    return this.#loading(this.#sendWithToken("PATCH", key, token, { op: "touch", ttl_ms: leaseMs }));
+    return this.#loading(this.#alone.renewLease(key, token, leaseMs));
   }
 
   releaseLease(key: string, token: string): Promise<unknown> {
-    return this.#loading(this.#sendWithToken("DELETE", key, token));
+    return this.#loading(this.#alone.releaseLease(key, token));
   }
 
-  fill(key: string, token: string, { data, ttlMs, tags }: Fill): Promise<boolean> {
-    const value = data ? (parseJson(data.toString()) as Body) : { absent: true };
-    const body = { ...value, ttl_ms: ttlMs, tags: tags.length > 0 ? tags : undefined };
-    return this.#loading(this.#sendWithToken("PUT", key, token, body));
+  fill(key: string, token: string, fill: Fill): Promise<boolean> {
+    return this.#loading(this.#alone.fill(key, token, fill));
   }
 
   async acquireLock({ name, owner, ttlMs, ended }: Claim, { deadline, keepsPlace }: LockWait): Promise<bigint | null> {
@@ -120,13 +126,35 @@ export class HttpBackend implements Backend {
     return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
   }
 
-  async #getAll(keys: string[], { signal }: Settings): Promise<Map<string, GetResult>> {
+  /** Reads keys, and takes the leases of those that need a load. A key that it leaves out needs its own requests. */
+  async #readAll(keys: string[], leaseMs: number, call: Settings): Promise<Map<string, Lookup | Error>> {
+    const { signal, refreshMs } = call;
+    const lookups = new Map<string, Lookup | Error>();
+    const needed = new Map<string, Lookup["found"]>();
+    let latest: Endpoint | undefined;
+
     const operations = keys.map((key): Operation => ({ op: "get", key }));
-    const results = new Map<string, GetResult>();
     for await (const batch of inBatches(this.dispatcher, operations, { signal })) {
-      for (const { index, result } of batch) results.set(keys[index]!, result as GetResult);
+      for (const item of batch) {
+        const [key, result] = [keys[item.index]!, item.result as GetResult];
+        latest = item.endpoint;
+
+        if (!result.ok) lookups.set(key, result.error);
+        else if (!result.value) needed.set(key, undefined);
+        else if (isDue(result.value.expiresInMs, refreshMs)) needed.set(key, result.value);
+        else lookups.set(key, { found: result.value, token: undefined });
+      }
     }
-    return results;
+    if (!latest || needed.size === 0) return lookups;
+
+    const requests = new FillBatches(this.dispatcher, this.#alone, (request) => this.#loading(request));
+    for (const [key, result] of await requests.acquire([...needed.keys()], leaseMs, call, latest)) {
+      const { lease, fill } = result.body;
+      if (result.status === INSUFFICIENT_STORAGE) lookups.set(key, problemError(result, undefined));
+      else if (lease === "granted") lookups.set(key, { found: needed.get(key), token: `${fill}`, requests });
+      else if (lease === "absent") lookups.set(key, { found: { value: null }, token: undefined });
+    }
+    return lookups;
   }
 
   /**
@@ -134,18 +162,18 @@ export class HttpBackend implements Backend {
    * hedged, that is, sent to a second node while the first is silent, because the losing copy could keep the lease. An
    * ordinary read therefore first finds a node that responds.
    */
-  async #read(key: Buffer, leaseMs: number, { refreshMs, signal }: Settings, wait?: Wait): Promise<Lookup> {
-    const message = { ...this.dispatcher.forKey("GET", key), expects: "version" };
-    const query = { fill: `${leaseMs}ms`, refresh: refreshMs > 0 ? `${refreshMs}ms` : undefined };
+  async #read(key: string, leaseMs: number, { refreshMs, signal }: Settings, wait?: Wait): Promise<Lookup> {
     const limits = this.dispatcher.limits();
 
     for (let attempt = 0; ; attempt++) {
-      const first = await this.dispatcher.read(message, { ...limits, signal });
+      const first = await this.reads.get(key, undefined, { ...limits, signal });
       const { found } = lookupOf(first);
       if (found && !isDue(first.response.body.expires_in_ms, refreshMs)) return { found, token: undefined };
 
       // The signal does not cancel this request, because a lease in a lost response could not be released.
       const waitMs = wait ? until(wait.deadline, WAIT_SLICE_MS) : 0;
+      const query = { fill: `${leaseMs}ms`, refresh: refreshMs > 0 ? `${refreshMs}ms` : undefined };
+      const message = { ...this.dispatcher.forKey("GET", keyBytes(key)), expects: "version" };
       const request = { ...message, query, waitMs, timeoutShare: UNHEDGED_TIMEOUT_SHARE };
       const extended = { ...limits, deadline: limits.deadline + waitMs };
       const { endpoint } = first.response;
@@ -213,8 +241,9 @@ function isDue(expiresInMs: number | null | undefined, refreshMs: number): boole
   return refreshMs > 0 && (expiresInMs ?? Infinity) <= refreshMs;
 }
 
-function lookupOf(reply: Reply): Lookup {
-  const { headers } = reply.response;
+/** A shared read has no headers, so a cached absence looks like a miss until the request for the lease shows it. */
+function lookupOf(reply: ReadReply): Lookup {
+  const { headers = {} } = reply.response;
   const token = headers["x-quorate-fill"]?.toString();
   if (problemType(reply.response) !== "miss") return { found: { value: valueOf(bodyOf(reply)) }, token };
 

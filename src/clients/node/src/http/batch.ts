@@ -1,24 +1,43 @@
 import { AbortError, isTransient, type Outcome, QuorateError } from "../errors.js";
+import { stringifyJson } from "../json.js";
 import type { Dispatcher, Message } from "./dispatcher.js";
+import type { Endpoint } from "./endpoint.js";
 import { array, decodeResult, encodeOperation, hasWrite, readQuery } from "./operations.js";
-import { isStored, isSuccess, outcomeOf, problemError, problemType, type Result } from "./response.js";
+import { isStored, isSuccess, outcomeOf, problemError, problemType, type Result, resultsOf } from "./response.js";
+import type { Response } from "./response.js";
 import type { Operation, OperationResult, ReadOptions } from "./types.js";
 import { keyBytes } from "./values.js";
 
+/** An operation with its JSON text, and its position in the application's list. */
+export type Item = { index: number; operation: Operation; json: string };
+
+/** The results of a batch, and the endpoint that has sent the latest of them. An empty batch has none. */
+export type BatchResults = { results: OperationResult[]; endpoint: Endpoint | undefined };
+
+/** Throws if an operation is invalid, so nothing is sent then. */
+export function encodeAll(namespace: string, operations: readonly Operation[]): Item[] {
+  return Array.from(array("operations", operations), (operation, index) => {
+    const body = encodeOperation(namespace, operation);
+    // A read has only strings, which need none of the checks that make `stringifyJson` slow.
+    return { index, operation, json: operation.op === "get" ? JSON.stringify(body) : stringifyJson(body) };
+  });
+}
+
+/** Returns the body of a request with these operations. */
+export function batchJson(operations: string[]): string {
+  return `{"operations":[${operations.join()}]}`;
+}
+
 /** Sends one batch as a call. It throws only if no response had any results, or if it is aborted. */
-export async function sendBatch(
-  dispatcher: Dispatcher,
-  operations: readonly Operation[],
-  options: ReadOptions,
-): Promise<OperationResult[]> {
+export async function sendBatch(dispatcher: Dispatcher, items: Item[], options: ReadOptions): Promise<BatchResults> {
   const limits = dispatcher.limits(options, ["consistency"]);
   const query = readQuery(options);
-  const encode = (operation: Operation) => encodeOperation(dispatcher.namespace, operation);
-  const body = { operations: array("operations", operations).map(encode) };
-  if (!operations[0]) return [];
+  const operations = items.map(({ operation }) => operation);
+  if (!operations[0]) return { results: [], endpoint: undefined };
 
   const progress = new BatchProgress(operations);
   const key = keyBytes(operations[0].key);
+  const body = batchJson(items.map(({ json }) => json));
   const message: Message = { method: "POST", path: "/v1/batch", query, body, key };
   message.examine = (reply) => progress.add(reply);
 
@@ -35,7 +54,7 @@ export async function sendBatch(
     if (error.outcome && progress.isMalformed) error.outcome = "unknown";
     if (!results) throw error;
   }
-  return results;
+  return { results, endpoint: progress.endpoint };
 }
 
 /** What is known about one operation. A write is settled by a result that every later attempt would repeat. */
@@ -48,6 +67,7 @@ type State = { operation: Operation; result?: Result; isSettled: boolean; mayBeA
 class BatchProgress {
   /** Whether a success had no usable results. Its attempt may have applied any of the writes. */
   isMalformed = false;
+  endpoint: Endpoint | undefined;
   readonly #states: State[];
 
   constructor(operations: readonly Operation[]) {
@@ -58,21 +78,21 @@ class BatchProgress {
    * Adds a response, and serves as the call's `Plan.examine`. Returns true if the batch is final, a list of transient
    * failures if it must be repeated, or undefined if the whole request was refused.
    */
-  add(response: Result): true | Result[] | undefined {
+  add(response: Response): true | Result[] | undefined {
     if (!isSuccess(response)) return undefined;
 
-    const { results } = response.body;
-    const hasStatus = (body: { status?: unknown } | null) => typeof body?.status === "number";
-    if (!Array.isArray(results) || results.length !== this.#states.length || !results.every(hasStatus)) {
+    const results = resultsOf(response, this.#states.length);
+    if (!results) {
       this.isMalformed = true;
       // The empty list repeats the batch, without a failure that could demand a wait.
       return [];
     }
 
+    this.endpoint = response.endpoint;
     const failures: Result[] = [];
     for (const [index, state] of this.#states.entries()) {
       if (state.isSettled) continue;
-      const result = (state.result = { status: results[index].status, body: results[index] });
+      const result = (state.result = results[index]!);
       state.isSettled = state.operation.op !== "get" && (isSuccess(result) || isStored(result));
       if (state.isSettled) continue;
 

@@ -65,7 +65,7 @@ export interface Plan extends Limits, Route {
   quickCalls?: QuickCalls | undefined;
   /**
    * Examines a response before the general rules. It returns true to end the call with the response, a list of
-   * transient failures to retry, or undefined to leave it to the general rules.
+   * transient failures to retry, or undefined to leave it to the general rules. An empty list retries a malformed one.
    */
   examine?: ((response: Response) => true | Result[] | undefined) | undefined;
   /** Set for a call that is never hedged. */
@@ -91,7 +91,8 @@ type Visits = { count: number; notBefore: number; isRejected: boolean };
 /** Sends the attempts of a call. Rejects with a `QuorateError` if the call ends without a response. */
 export function execute(shared: Shared, plan: Plan): Promise<Reply> {
   const { tokenFunction } = shared.connections;
-  if (!tokenFunction || plan.request.isAnonymous) return new Call(shared, plan).reply;
+  const { isAnonymous, token } = plan.request;
+  if (!tokenFunction || isAnonymous || token !== undefined) return new Call(shared, plan).reply;
 
   // All attempts have the same token, because the cluster knows an idempotency key only for one user.
   return requestToken(tokenFunction, plan).then((token) => {
@@ -174,6 +175,11 @@ export class Call {
     const wasSent = this.#wasSent || this.#inFlight.some(({ isSent }) => isSent);
     if (wasSent) reject(new TimeoutError(`no response after ${elapsedMs} ms${reason}`, details));
     else reject(new ConnectionError(`could not connect to any endpoint in ${elapsedMs} ms${reason}`, details));
+  }
+
+  /** Ends a call whose result is no longer needed. */
+  cancel(): void {
+    if (!this.hasEnded) this.#abort(new AbortError("the call was cancelled"));
   }
 
   #advance(): void {
@@ -397,7 +403,6 @@ export class Call {
   }
 
   #onResponse(attempt: Attempt, response: Response): void {
-    this.#report(attempt, response.status);
     const hasOvertaken = this.#inFlight[0] !== attempt;
     this.#remove(attempt);
     this.#wasSent = true;
@@ -414,6 +419,7 @@ export class Call {
     else if (!mayRetry) endpoint.restore(performance.now());
 
     const verdict = isForeign ? undefined : this.plan.examine?.(response);
+    this.#report(attempt, Array.isArray(verdict) && verdict.length === 0 ? "failed" : status);
     if (Array.isArray(verdict)) return this.#scheduleRetry(verdict, endpoint);
 
     const isSettled = verdict || isSuccess(response) || isStored(response);

@@ -7,13 +7,14 @@ import type { Awaitable, LockOptions, Tags } from "../options.js";
 import type { LockHolder } from "../owner.js";
 import { until } from "../waiting.js";
 import { HttpBackend } from "./backend.js";
-import { sendBatch } from "./batch.js";
+import { encodeAll, sendBatch } from "./batch.js";
 import type { Limits } from "./call.js";
 import { bodyOf, Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
 import { fenced, type Headers, registerLock } from "./fence.js";
 import { sendAll } from "./many.js";
 import { array, decodeResult, encodeComparison, encodeOperation, hasWrite, readQuery } from "./operations.js";
 import { incrementFields, setFields, touchFields, version, writeResultOf } from "./operations.js";
+import { Reads } from "./reads.js";
 import { type Body, isRefusal, outcomeOf, problemType } from "./response.js";
 import type { CallOptions, ClientLock, ClientOptions, DeleteOptions, Entry, IncrementOptions, Key } from "./types.js";
 import type { Operation, OperationResults, ScanOptions, SetOptions, SwapOptions, Transaction } from "./types.js";
@@ -23,7 +24,7 @@ import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
 import { ResumingWatch } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key", "maxConnections"];
-const ATTEMPT_OPTIONS = ["timeoutMs", "hedgeDelayMs", "discovery", "onAttempt"];
+const ATTEMPT_OPTIONS = ["timeoutMs", "hedgeDelayMs", "discovery", "shareReads", "onAttempt"];
 const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, ...ATTEMPT_OPTIONS, ...LOADER_OPTIONS];
 const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl", "lock"];
 const SET_OPTIONS = [...SWAP_OPTIONS, "ifVersion", "ifAbsent", "ifPresent"];
@@ -49,6 +50,7 @@ const OPERATION_POLL_MS = 100;
  */
 export class Client extends LoadingCache {
   readonly #dispatcher: Dispatcher;
+  readonly #reads: Reads;
   readonly #backend: HttpBackend;
 
   constructor(options: ClientOptions = {}) {
@@ -57,21 +59,22 @@ export class Client extends LoadingCache {
       throw new TypeError('invalid options: expected an object such as { endpoints: ["node1"] }');
     }
     const dispatcher = new Dispatcher(record(options, CLIENT_OPTIONS));
-    const backend = new HttpBackend(dispatcher);
+    const reads = new Reads(dispatcher, flag("shareReads", options.shareReads ?? true));
+    const backend = new HttpBackend(dispatcher, reads);
 
     super(backend, options);
     this.#dispatcher = dispatcher;
+    this.#reads = reads;
     this.#backend = backend;
   }
 
-  /** Reads a key. Returns null if it is missing. `T` is the type that the caller knows the value has. */
+  /**
+   * Reads a key. Returns null if it is missing. `T` is the type that the caller knows the value has. Concurrent reads
+   * share a request, and each keeps its own result, deadline and signal.
+   */
   async get<T = Value>(key: Key, options: ReadOptions = {}): Promise<Entry<T> | null> {
     const limits = this.#dispatcher.limits(options, ["consistency"]);
-    const message = this.#dispatcher.forKey("GET", keyBytes(key));
-    message.query = readQuery(options);
-    message.expects = "version";
-
-    const reply = await this.#dispatcher.read(message, limits);
+    const reply = await this.#reads.get(key, readQuery(options).consistency, limits);
     return problemType(reply.response) === "miss" ? null : (entryOf(bodyOf(reply)) as Entry<T>);
   }
 
@@ -164,7 +167,8 @@ export class Client extends LoadingCache {
     operations: L,
     options: ReadOptions = {},
   ): Promise<OperationResults<L>> {
-    return (await sendBatch(this.#dispatcher, operations, options)) as OperationResults<L>;
+    const { results } = await sendBatch(this.#dispatcher, encodeAll(this.#dispatcher.namespace, operations), options);
+    return results as OperationResults<L>;
   }
 
   /**

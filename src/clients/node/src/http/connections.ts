@@ -17,7 +17,7 @@ export interface Request {
   /** Whether to leave out the bearer token, which is the client's credential. */
   isAnonymous?: boolean | undefined;
   /** The result of the token function for this request's call. */
-  token?: string;
+  token?: string | undefined;
   /** Whether the process may exit while the request is in flight. */
   isBackground?: boolean;
   /** Whether the request is exempt from the connection limit, because it is urgent or lasts long. */

@@ -4,16 +4,17 @@ import { stringifyJson } from "../json.js";
 import { abortSignal, callable, flag, integer, record, text } from "../options.js";
 import { throwIfAborted } from "../waiting.js";
 import { HedgeBudget } from "./budget.js";
-import { execute, type Limits, type Plan, type Reply, type Route, type Shared } from "./call.js";
+import { Call, execute, type Limits, type Plan, type Reply, type Route, type Shared } from "./call.js";
 import { ClusterClock } from "./clock.js";
 import { Connections, type Request } from "./connections.js";
 import { Discovery } from "./discovery.js";
 import type { Endpoint } from "./endpoint.js";
 import { SharedProbe } from "./probe.js";
 import { QuickCalls } from "./quick-calls.js";
-import { type Body, isSuccess, problemError, type Response } from "./response.js";
+import { type Body, isSuccess, problemError, type Response, type Result } from "./response.js";
 import { Service } from "./service.js";
 import { secureContext } from "./tls.js";
+import type { TokenFunction } from "./token.js";
 import type { CallOptions, ClientOptions } from "./types.js";
 import { EndpointUrl } from "./url.js";
 import { keyLocation, percentEncode } from "./values.js";
@@ -34,18 +35,21 @@ const CALL_OPTIONS = ["signal", "timeoutMs"];
 
 /** The request of a call, before it is encoded. */
 export interface Message
-  extends Omit<Request, "body" | "isAnonymous" | "token" | "isBackground">,
+  extends Omit<Request, "body" | "isAnonymous" | "isBackground">,
     Pick<Plan, "waitMs" | "examine" | "outlivesClose"> {
   query?: Record<string, string | undefined>;
-  body?: Body | undefined;
+  /** An object, or its JSON text. */
+  body?: Body | string | undefined;
   /** The key whose replicas discovery prefers. */
-  key?: Buffer | undefined;
+  key?: string | Buffer | undefined;
+  /** The order of preference, if it has already been chosen for the key. */
+  services?: readonly Service[] | undefined;
   /** The share of the call's timeout that the node gets. */
   timeoutShare?: number;
 }
 
 /** Returns the body of a success, and throws a refusal. */
-export function bodyOf({ response, outcome }: Reply): Body {
+export function bodyOf({ response, outcome }: { response: Result; outcome: Reply["outcome"] }): Body {
   if (!isSuccess(response)) throw problemError(response, outcome);
   return response.body;
 }
@@ -124,6 +128,11 @@ export class Dispatcher {
     return execute(this.#shared, this.#plan(message, limits, this.#quickCalls?.read));
   }
 
+  /** Like `read`, for a call that several callers follow. The message has the result of the token function. */
+  startRead(message: Message, limits: Limits): Call {
+    return new Call(this.#shared, this.#plan(message, limits, this.#quickCalls?.read));
+  }
+
   /**
    * Sends a hedged write with a fill token, which identifies the exclusive right to load a missing key. It needs no
    * idempotency key, because it succeeds only once.
@@ -175,11 +184,20 @@ export class Dispatcher {
   /** Returns the first response of `/readyz` that has the cluster time, whatever its status. */
   async probe(call: Limits & Partial<Route>): Promise<Response> {
     throwIfAborted(call.signal);
-    const start = () => new SharedProbe(this.#shared, { ...call, services: call.services ?? this.#servicesFor() });
+    const start = () => new SharedProbe(this.#shared, { ...call, services: call.services ?? this.servicesFor() });
     if (call.allows) return start().join(call);
 
     if (!this.#latestProbe?.suits(call)) this.#latestProbe = start();
     return this.#latestProbe.join(call);
+  }
+
+  /** Returns the order of preference for a call with this key. */
+  servicesFor(key?: string | Buffer): readonly Service[] {
+    return this.#discovery?.servicesFor(typeof key === "string" ? Buffer.from(key) : key) ?? this.#given;
+  }
+
+  get tokenFunction(): TokenFunction | undefined {
+    return this.#shared.connections.tokenFunction;
   }
 
   get isClosed(): boolean {
@@ -228,14 +246,10 @@ export class Dispatcher {
     if (waitMs) path += `&wait=${waitMs}ms`;
 
     const isExempt = message.isExempt || Boolean(waitMs) || progressMs !== undefined;
-    const encoded = body && Buffer.from(stringifyJson(body));
-    const request = { method, path, headers, body: encoded, expects, progressMs, isExempt };
-    const services = this.#servicesFor(key);
+    const encoded = body === undefined ? undefined : Buffer.from(typeof body === "string" ? body : stringifyJson(body));
+    const request = { method, path, headers, body: encoded, expects, progressMs, isExempt, token: message.token };
+    const services = message.services ?? this.servicesFor(key);
     const quickCalls = waitMs || progressMs !== undefined ? undefined : ofKind;
     return { deadline, timeoutMs, signal, request, services, waitMs, examine, outlivesClose, quickCalls };
-  }
-
-  #servicesFor(key?: Buffer): Service[] {
-    return this.#discovery?.servicesFor(key) ?? this.#given;
   }
 }

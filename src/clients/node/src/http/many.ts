@@ -1,19 +1,18 @@
 // Divides any number of operations into batches within the server's limits, and sends them one after another.
 
 import { ProblemError, QuorateError } from "../errors.js";
-import { stringifyJson } from "../json.js";
-import { sendBatch } from "./batch.js";
+import { type BatchResults, encodeAll, type Item, sendBatch } from "./batch.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { encodeOperation, hasWrite } from "./operations.js";
+import type { Endpoint } from "./endpoint.js";
+import { hasWrite } from "./operations.js";
 import type { Operation, OperationResult, ReadOptions } from "./types.js";
 
 const BATCH_OPERATIONS_MAX = 1000;
 /** The server's limit depends on its `--value-max`, so a batch that it refuses as too large is divided further. */
 const BATCH_BYTES_MAX = 2 ** 20;
 
-/** An operation, and its position in the application's list. */
-type Item = { index: number; operation: Operation };
-type ItemResult = { index: number; result: OperationResult };
+/** A result, the position of its operation in the application's list, and the endpoint that has sent it. */
+export type ItemResult = { index: number; result: OperationResult; endpoint: Endpoint };
 
 /** Returns the results' values in the order of the operations. It stops after the first batch with a failure. */
 export async function sendAll(
@@ -47,12 +46,12 @@ export async function* inBatches(
   operations: Operation[],
   options: ReadOptions,
 ): AsyncGenerator<ItemResult[], void> {
-  const pending = divide(dispatcher.namespace, operations);
+  const pending = divide(encodeAll(dispatcher.namespace, operations));
 
   for (let batch = pending.shift(); batch; batch = pending.shift()) {
-    let results: OperationResult[];
+    let reply: BatchResults;
     try {
-      results = await sendBatch(dispatcher, batch.map(({ operation }) => operation), options);
+      reply = await sendBatch(dispatcher, batch, options);
     } catch (error) {
       if (batch.length === 1 || !isTooLarge(error)) throw error;
       pending.unshift(...halves(batch));
@@ -64,10 +63,10 @@ export async function* inBatches(
     const final: ItemResult[] = [];
     const remaining: Item[] = [];
     for (const [position, item] of batch.entries()) {
-      const result = results[position]!;
+      const result = reply.results[position]!;
       const isLeftOver = !result.ok && isTooLarge(result.error) && item.operation.op !== "set";
       if (isLeftOver && batch.length > 1) remaining.push(item);
-      else final.push({ index: item.index, result });
+      else final.push({ index: item.index, result, endpoint: reply.endpoint! });
     }
 
     if (final.length === 0) pending.unshift(...halves(remaining));
@@ -76,25 +75,25 @@ export async function* inBatches(
   }
 }
 
-/** Encodes every operation to learn its size, so an invalid one is also refused before anything is sent. */
-function divide(namespace: string, operations: Operation[]): Item[][] {
-  const batches: Item[][] = [];
-  let batch: Item[] = [];
+/** Divides encoded operations into batches within the server's limits. */
+export function divide<T extends { json: string }>(operations: T[]): T[][] {
+  const batches: T[][] = [];
+  let batch: T[] = [];
   let batchBytes = 0;
 
-  for (const [index, operation] of operations.entries()) {
-    const bytes = Buffer.byteLength(stringifyJson(encodeOperation(namespace, operation)));
-    if (index === 0 || batch.length === BATCH_OPERATIONS_MAX || batchBytes + bytes > BATCH_BYTES_MAX) {
+  for (const operation of operations) {
+    const bytes = Buffer.byteLength(operation.json);
+    if (batches.length === 0 || batch.length === BATCH_OPERATIONS_MAX || batchBytes + bytes > BATCH_BYTES_MAX) {
       batches.push((batch = []));
       batchBytes = 0;
     }
-    batch.push({ index, operation });
+    batch.push(operation);
     batchBytes += bytes;
   }
   return batches;
 }
 
-function halves(batch: Item[]): Item[][] {
+export function halves<T>(batch: T[]): T[][] {
   const middle = Math.ceil(batch.length / 2);
   return [batch.slice(0, middle), batch.slice(middle)];
 }

@@ -18,7 +18,7 @@ const FIELDS: Record<Operation["op"], string[]> = {
 
 const CONSISTENCIES = ["linearizable", "lease", "local"];
 
-export function readQuery({ consistency }: ReadOptions): Record<string, string | undefined> {
+export function readQuery({ consistency }: ReadOptions): Pick<ReadOptions, "consistency"> {
   if (consistency === undefined || CONSISTENCIES.includes(consistency)) return { consistency };
   throw invalid("consistency", consistency, CONSISTENCIES.join(" or "));
 }

@@ -5,7 +5,7 @@ import type { Socket } from "node:net";
 import { ignore } from "../errors.js";
 
 /** An idle connection is closed after this time, before a node or a proxy would close it under a new request. */
-const IDLE_MS = 15_000;
+const IDLE_MS = 30_000;
 /** How long a dial continues after its attempt was cancelled, so that short calls can still fill the pool. */
 const ABANDONED_DIAL_MS = 2000;
 

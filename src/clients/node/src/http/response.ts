@@ -35,6 +35,14 @@ export function isSuccess({ status }: Result): boolean {
   return status >= 200 && status < 300;
 }
 
+/** Returns the results of a batch of `count` operations, or undefined if the response is a refusal or malformed. */
+export function resultsOf(response: Result, count: number): Result[] | undefined {
+  const { results } = response.body;
+  if (!isSuccess(response) || !Array.isArray(results) || results.length !== count) return undefined;
+  if (!results.every((body) => typeof body?.status === "number")) return undefined;
+  return results.map((body) => ({ status: body.status, body }));
+}
+
 /** Returns whether the cluster has stored this result under the idempotency key, so that every attempt gets it. */
 export function isStored({ headers, body }: Result): boolean {
   return headers ? headers["x-quorate-stored"] === "true" : body.stored === true;

@@ -3,7 +3,7 @@
 import { AbortError, QuorateError, TimeoutError } from "../errors.js";
 import type { Awaitable } from "../options.js";
 import { abortable, SilenceTimer } from "../waiting.js";
-import type { Plan } from "./call.js";
+import type { Limits, Plan } from "./call.js";
 
 export type TokenFunction = () => Awaitable<string>;
 
@@ -16,12 +16,12 @@ export function checkToken(token: string): string {
 }
 
 /** Runs the application's token function within the limits of a call. */
-export async function requestToken(tokenFunction: TokenFunction, plan: Plan): Promise<string> {
+export async function requestToken(tokenFunction: TokenFunction, plan: Limits & Partial<Plan>): Promise<string> {
   let timer: SilenceTimer | undefined;
   const token = new Promise<string>((resolve, reject) => {
     const expire = () => reject(new TimeoutError("the token function has not returned before the call's deadline"));
     timer = new SilenceTimer(plan.deadline, expire);
-    if (plan.request.isBackground) timer.unref();
+    if (plan.request?.isBackground) timer.unref();
 
     const fail = (cause: unknown) => reject(new TokenError("the token function has failed", { cause }));
     Promise.resolve().then(tokenFunction).then(checkToken).then(resolve, fail);

@@ -47,6 +47,8 @@ export interface ClientOptions extends LoaderOptions {
   maxConnections?: number | undefined;
   /** Whether to learn the cluster's other nodes, and to send each call to a replica of its key. Default: false. */
   discovery?: boolean | undefined;
+  /** Whether the `get`s of one turn of the event loop travel in one request. Default: true. */
+  shareReads?: boolean | undefined;
   /** Called when an attempt has ended. The client does not wait for its result, and ignores its errors. */
   onAttempt?: ((attempt: AttemptReport) => unknown) | undefined;
 }
@@ -59,6 +61,7 @@ export interface AttemptReport {
   kind: "first" | "retry" | "hedge";
   /** The HTTP status, `failed` if no valid response could be received, or `cancelled` if the call stopped waiting. */
   result: number | "failed" | "cancelled";
+  /** Includes the time in the queue for a connection. */
   durationMs: number;
 }
 

@@ -9,11 +9,18 @@ import type { Entry, Key, Value } from "./types.js";
 /** 1 to 1,024 printable ASCII characters other than `/`, except the names `.` and `..`. */
 const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
 
-export function keyBytes(key: Key, name = "key"): Buffer {
+/** Returns a string as it is, and a copy of bytes, which the application may change while the call is in flight. */
+export function checkedKey(key: Key, name = "key"): string | Buffer {
   // `Buffer` replaces every lone surrogate with U+FFFD, so different keys would become the same key.
   if (typeof key === "string" && !key.isWellFormed()) throw invalid(name, key, "text without a lone surrogate");
-  if (typeof key === "string" || key instanceof Uint8Array) return Buffer.from(key);
+  if (typeof key === "string") return key;
+  if (key instanceof Uint8Array) return Buffer.from(key);
   throw invalid(name, key, "a string or a Uint8Array");
+}
+
+export function keyBytes(key: Key, name = "key"): Buffer {
+  const checked = checkedKey(key, name);
+  return typeof checked === "string" ? Buffer.from(checked) : checked;
 }
 
 /** The HTTP API takes only text as a prefix. */
@@ -38,8 +45,14 @@ export function keyLocation(key: Buffer): { segment: string; headers: Record<str
 }
 
 export function keyFields(key: Key): Body {
-  const bytes = keyBytes(key);
-  return isUtf8(bytes) ? { key: bytes.toString() } : { key_b64: bytes.toString("base64") };
+  const checked = checkedKey(key);
+  if (typeof checked === "string" || isUtf8(checked)) return { key: checked.toString() };
+  return { key_b64: checked.toString("base64") };
+}
+
+/** Returns the field of a checked key as JSON text. */
+export function keyJson(key: string | Buffer): string {
+  return typeof key === "string" ? `"key":${JSON.stringify(key)}` : JSON.stringify(keyFields(key)).slice(1, -1);
 }
 
 export function keyOf(body: Body): string | Buffer {
