@@ -58,6 +58,8 @@ const commonOptions = {
   timeoutMs: config.timeout_ms ?? undefined,
 };
 
+const attempts = [];
+
 function createHttpClient(namespace = config.namespace) {
   return new Client({
     ...commonOptions,
@@ -70,6 +72,8 @@ function createHttpClient(namespace = config.namespace) {
     discovery: config.discovery ?? undefined,
     hedgeDelayMs: config.hedge_delay_ms ?? undefined,
     maxConnections: config.max_connections ?? undefined,
+    shareReads: config.share_reads ?? undefined,
+    onAttempt: config.attempt_hook ? (attempt) => attempts.push(attempt) : undefined,
   });
 }
 
@@ -80,7 +84,7 @@ const serializer = config.serializer === "reversed" ? reversed : undefined;
 const cache = isHttp ? client : new Cache(client, { ...commonOptions, serializer });
 const watches = new Map();
 const locks = new Map();
-const lockWaits = new Map();
+const cancellations = new Map();
 
 async function load(id, keys) {
   const response = await fetch(`${config.origin}/load`, { method: "POST", body: JSON.stringify({ id, keys }) });
@@ -98,6 +102,11 @@ function loadOptions(request) {
     waitMs: request.wait_ms,
     failOpen: request.fail_open,
   };
+}
+
+/** Returns the signal that `cancel_lock` aborts. */
+function signalOf({ id, cancellable }) {
+  return cancellable ? cancellations.set(id, new AbortController()).get(id).signal : undefined;
 }
 
 function median(samples) {
@@ -148,8 +157,7 @@ const operations = {
   },
 
   lock({ id, name, ttl_ms, wait_ms, label, namespace, cancellable }) {
-    if (cancellable) lockWaits.set(id, new AbortController());
-    const options = { ttlMs: ttl_ms, waitMs: wait_ms, label, signal: lockWaits.get(id)?.signal };
+    const options = { ttlMs: ttl_ms, waitMs: wait_ms, label, signal: signalOf({ id, cancellable }) };
 
     return new Promise((resolve, reject) => {
       const scope = (namespace ? createHttpClient(namespace) : cache).withLock(name, options, (lock) => {
@@ -270,7 +278,10 @@ function encodeEvent({ type, key, version, value }) {
 }
 
 const httpOperations = {
-  kv_get: (request) => client.get(decodeKey(request.key), callOptions(request)).then(encodeResult),
+  kv_get(request) {
+    const options = { ...callOptions(request), consistency: request.consistency, signal: signalOf(request) };
+    return client.get(decodeKey(request.key), options).then(encodeResult);
+  },
 
   kv_set: (request) =>
     client.set(decodeKey(request.key), decodeValue(request.value), writeOptions(request)).then(encodeResult),
@@ -327,7 +338,7 @@ const httpOperations = {
   },
 
   cancel_lock({ handle }) {
-    lockWaits.get(handle).abort();
+    cancellations.get(handle).abort();
     return true;
   },
 
@@ -346,6 +357,8 @@ const httpOperations = {
   // The options are an object of the application, so only the client belongs to the package.
   debug_strings: () => [inspect(client, { depth: null, showHidden: true }), JSON.stringify(client), client].join("\n"),
 
+  attempts: () => attempts.map(({ kind, result, durationMs }) => ({ kind, result, duration_ms: durationMs })),
+
   resources: () => ({ tasks: process.getActiveResourcesInfo().length }),
 };
 
@@ -355,6 +368,7 @@ function encodeHttpError(error) {
   if (error instanceof ConnectionError) kind = "unreachable";
   if (error instanceof TimeoutError) kind = "timeout";
   if (error instanceof LockLost) kind = "lock-lost";
+  if (error instanceof AbortError) kind = "cancelled";
   if (error instanceof TypeError) kind = "invalid";
   return { error: kind, message: inspect(error), outcome: error.outcome };
 }
@@ -388,5 +402,9 @@ async function serve(request) {
 
 const print = (message) => console.log(JSON.stringify(message));
 print({ ready: true });
-for await (const line of createInterface({ input: process.stdin })) serve(JSON.parse(line)).then(print);
+const requests = [];
+for await (const line of createInterface({ input: process.stdin })) {
+  requests.push(JSON.parse(line));
+  if (!requests.at(-1).more) for (const request of requests.splice(0)) serve(request).then(print);
+}
 process.stdout.write("", () => process.exit());

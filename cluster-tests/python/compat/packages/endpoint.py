@@ -12,7 +12,7 @@ import socket
 import ssl
 import time
 from dataclasses import dataclass, field
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 from support import HOST
 
@@ -91,6 +91,19 @@ class Request:
     def __repr__(self):
         return f"{self.method} {self.target:.200}"
 
+    @property
+    def is_shared(self) -> bool:
+        return self.query.get("shared") == "true"
+
+    def operations(self) -> list[dict]:
+        return json.loads(self.body)["operations"]
+
+    def keys(self) -> list[str]:
+        """Returns the text keys of a batch, or the key in the path."""
+        if self.method == "POST":
+            return [operation["key"] for operation in self.operations()]
+        return [unquote(self.path.rsplit("/", 1)[1])]
+
     def content(self):
         """Returns everything that must be the same in all attempts of a call."""
         headers = {name: value for name, value in self.headers.items() if name != "host"}
@@ -103,10 +116,11 @@ def expect_not_before(request, start, seconds):
 
 
 async def forward(request):
-    """Passes the request to the node, which has no authentication and would refuse a token."""
+    """Passes the request to the node, by default without its token, which a node without authentication refuses."""
     reader, writer = await asyncio.open_connection(HOST, request.endpoint.node_port)
     try:
-        headers = {name: value for name, value in request.headers.items() if name != "authorization"}
+        dropped = None if request.endpoint.passes_token else "authorization"
+        headers = {name: value for name, value in request.headers.items() if name != dropped}
         target = request.target.removeprefix(request.endpoint.prefix)
         writer.write(encode(f"{request.method} {target} HTTP/1.1", headers, request.body))
         first_line, headers, body = await read_message(reader)
@@ -174,7 +188,7 @@ def in_order(*steps):
 class Endpoint:
     """`script` gets the `attempts`. `background_script` gets the other `requests`. Both forward by default."""
 
-    def __init__(self, node_port, script=None, *, background_script=None, prefix="", tls=None):
+    def __init__(self, node_port, script=None, *, background_script=None, prefix="", tls=None, passes_token=False):
         self.node_port = node_port
         self.script = script or forward
         # `prefix` is a path before every route, as behind a reverse proxy. `tls` is a server's
@@ -182,6 +196,7 @@ class Endpoint:
         self.background_script = background_script or forward
         self.prefix = prefix
         self.tls = tls
+        self.passes_token = passes_token
         self.requests = []
         self.attempts = []
         # `connections` counts all that were accepted, and `tasks` has one task for each that is still open.

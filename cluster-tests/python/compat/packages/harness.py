@@ -20,13 +20,15 @@ import time
 from pathlib import Path
 from urllib.parse import quote
 
+import pytest
+
 from compat.packages.endpoint import Endpoint
 from support import HOST
 from support.resp import Connection
 
 HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
-# The clients whose drivers lack each feature: a serializer of the application's choice.
-LACKING = {"serializers": ["python-http", "python-http-asyncio", "node-http", "go"]}
+# The clients whose drivers lack each feature: a serializer of the application's choice, and shared reads.
+LACKING = {"serializers": ["python-http", "python-http-asyncio", "node-http", "go"], "shared reads": ["python-http"]}
 
 # The timeout of a step, which is a single wait in a scenario, such as for a driver's reply.
 STEP_SECONDS_MAX = 45
@@ -298,11 +300,19 @@ class Driver:
                 call.reply.set_result({"error": "the driver exited"})
 
     def send(self, op, **fields):
-        request = {"id": next(request_ids), "op": op, **fields}
-        call = self.calls[request["id"]] = Call(request)
-        self.scenario.target.origin.scenarios[call.id] = self.scenario
-        self.process.stdin.write(json.dumps(request).encode() + b"\n")
+        [call] = self.send_at_once([{"op": op, **fields}])
         return call
+
+    def send_at_once(self, requests: list[dict]) -> list[Call]:
+        """Makes the driver start these requests in one turn of its event loop, if it has one."""
+        requests = [{"id": next(request_ids), **request} for request in requests]
+        for request in requests:
+            self.calls[request["id"]] = Call(request)
+            self.scenario.target.origin.scenarios[request["id"]] = self.scenario
+
+        lines = [*(request | {"more": True} for request in requests[:-1]), requests[-1]]
+        self.process.stdin.write("".join(json.dumps(line) + "\n" for line in lines).encode())
+        return [self.calls[request["id"]] for request in requests]
 
     def get(self, key, **options):
         return self.send("get", key=key, **{"ttl_ms": 600_000, "wait_ms": LONG_MS, **options})
@@ -535,15 +545,19 @@ async def finish_all(awaitables):
         raise ExceptionGroup("scenarios failed", errors)
 
 
-def for_each_http_client(function):
-    """Makes a test of a scenario. Its arguments after the first are fixtures.
+def for_each_http_client(function, feature=None):
+    """Makes a test of a scenario, for the clients that have the feature. Its arguments after the first are fixtures.
 
     The scenarios mostly wait, so the clients run concurrently.
     """
     fixtures = list(inspect.signature(function).parameters)[1:]
 
     def test(request, loop, http_targets):
+        targets = [target for target in http_targets if not feature or target.has(feature)]
+        if not targets:
+            pytest.skip(f"--clients names no client with {feature}")
+
         arguments = [request.getfixturevalue(name) for name in fixtures]
-        loop.run(finish_all([perform(target, function, *arguments) for target in http_targets]))
+        loop.run(finish_all([perform(target, function, *arguments) for target in targets]))
 
     return test

@@ -180,9 +180,9 @@ async def waiters_have_a_deadline_and_do_not_poll(s):
     assert 1.9 < elapsed < 8, f"a deadline of 2 s ended after {elapsed:.1f} s"
     # Each caller reads once, and may read again when the caller that waited on the server reaches its deadline.
     # A single caller that polled every 20 ms would read 100 times. Over HTTP, a read of a missing key is two requests,
-    # and a third for the wait unless the caller shares another's.
+    # and a third for the wait unless the caller shares another's. The first of them may be a shared read.
     requests = a.proxy.requests - requests_before
-    fewest, most = (2, 3) if s.target.is_http else (1, 1)
+    fewest, most = (1 if s.target.has("shared reads") else 2, 3) if s.target.is_http else (1, 1)
     assert 20 * fewest <= requests <= 70 * most, f"20 waiters sent {requests} requests in 2 s"
     s.expect_loads(0)
 

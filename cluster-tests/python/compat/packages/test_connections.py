@@ -24,7 +24,7 @@ WITH_1024_FILES = ["prlimit", "--nofile=1024:1024"]
 @for_each_http_client
 async def test_bursts_succeed_with_1024_open_files(s):
     proxy = await s.proxy(s.target.nodes[0])
-    a = await s.client(proxy, launcher=WITH_1024_FILES, timeout_ms=ENDLESS_MS)
+    a = await s.client(proxy, launcher=WITH_1024_FILES, timeout_ms=ENDLESS_MS, share_reads=False)
 
     # The writes come first, so that all of them need the cluster time.
     equal(sorted(map(int, await a.incr(s.key, copies=BURST))), list(range(1, BURST + 1)))
@@ -60,11 +60,24 @@ async def test_burst_of_misses_obeys_the_limit(s):
 
 
 @for_each_http_client
+async def test_idle_connection_is_reused_for_30_seconds(s):
+    async def connections_after(seconds):
+        endpoint = await s.endpoint()
+        a = await s.client(endpoint)
+        await a.send("kv_get", key=s.key)
+        await asyncio.sleep(seconds)
+        await a.send("kv_get", key=s.key)
+        return endpoint.connections
+
+    equal(await asyncio.gather(connections_after(25), connections_after(33)), [1, 2], "the numbers of connections")
+
+
+@for_each_http_client
 async def test_time_in_the_queue_is_not_silence(s):
     """The last call queues for twice the hedge delay."""
     calls, limit = 80, 2
     first, second = await s.endpoint(forward_after(0.1)), await s.endpoint()
-    a = await s.client(first, second, max_connections=limit, hedge_delay_ms=2_000)
+    a = await s.client(first, second, max_connections=limit, hedge_delay_ms=2_000, share_reads=False)
     await a.send("kv_get", key=s.key, copies=calls)
     equal((len(first.attempts), second.requests), (calls, []), "the requests to the two endpoints")
     equal(first.connections, limit, "the number of connections")
@@ -144,7 +157,8 @@ async def test_dials_that_never_complete_obey_the_limit_and_end(s):
 
     # Besides the limit, the dials of probes may be open. One starts each second, and may last for three.
     limit, probes_max = 8, 4
-    a = await s.driver(endpoints=[f"{HOST}:{listener.getsockname()[1]}"], max_connections=limit, hedge_delay_ms=None)
+    endpoints = [f"{HOST}:{listener.getsockname()[1]}"]
+    a = await s.driver(endpoints=endpoints, max_connections=limit, hedge_delay_ms=None, share_reads=False)
 
     async def descriptors():
         return (await a.resources())["descriptors"]

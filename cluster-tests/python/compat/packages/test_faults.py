@@ -9,6 +9,7 @@ printed. test_protocol.py asserts when a hedge is sent.
 import asyncio
 import collections
 import contextlib
+import re
 import time
 
 import pytest
@@ -275,10 +276,17 @@ def test_share_of_hedged_calls_without_faults(execute):
             await workload.progress(ITERATIONS)
         await run.finish(workload, "no fault")
 
-        # The workload's own first write and last reads use the first driver, and are counted under None.
+        # The workload's own first writes and last reads use the first driver, and are counted under None.
         workload.calls[next(iter(drivers))] += workload.calls.pop(None)
         for client, calls in workload.calls.items():
-            hedges = sum(proxy.sent.count(b" /v1/") for proxy in proxies[client]) - calls
+            sent = b"".join(proxy.sent for proxy in proxies[client])
+            shared = sent.count(b"shared=true")
+            can_share = run.scenarios[client].target.has("shared reads")
+            assert bool(shared) == can_share, f"{client} sent {shared} shared requests"
+
+            # A shared request counts as an attempt of each of its reads. No other request has a `get` operation.
+            attempts = sent.count(b" /v1/") - shared + len(re.findall(rb'"op": ?"get"', sent))
+            hedges = attempts - calls
             assert hedges >= 0, f"{client} bypassed its endpoints"
             print(f"  {client}: {hedges} further attempts for {calls} calls, or {hedges / calls:.2%}")
 

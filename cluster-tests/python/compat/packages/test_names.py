@@ -234,7 +234,8 @@ async def test_dial_of_an_old_address_waits_for_a_lookup_for_one_hedge_delay(s):
     """Two clients share the wait. The lookup of one succeeds in time, and that of the other never ends."""
 
     async def client_with_an_old_address(hedge_delay_ms):
-        driver, dns, nodes = await isolated_client(s, [NAME], hedge_delay_ms=hedge_delay_ms, timeout_ms=ENDLESS_MS)
+        settings = {"hedge_delay_ms": hedge_delay_ms, "timeout_ms": ENDLESS_MS, "share_reads": False}
+        driver, dns, nodes = await isolated_client(s, [NAME], **settings)
         dns.records[NAME] = addresses_of(*nodes[:2])
         nodes[0].follow(forward_and_close)
         await driver.send("kv_get", key=s.key)

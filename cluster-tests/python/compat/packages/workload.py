@@ -1,4 +1,4 @@
-"""A workload of increments, compare-and-swaps and cross-group transactions from all clients at once.
+"""A workload of increments, compare-and-swaps, cross-group transactions and shared reads from all clients at once.
 
 It records every call in a history, and finally checks that the history is linearizable and that each acknowledged write
 was applied exactly once.
@@ -18,6 +18,8 @@ from support.processes import run
 COUNTER, REGISTER = "counter", "register"
 # A worker pauses for this long after each iteration, so that the clients leave CPU time for the nodes.
 PAUSE_SECONDS = 0.05
+# Go and Rust share a request only while several others are in flight.
+CONCURRENT_READS = 16
 
 
 # `slots` is the cluster's list of slot ranges, each with the group that owns it.
@@ -33,7 +35,7 @@ def keys_in_two_groups(prefix, slots):
 
 
 class Workload:
-    """Each driver has a worker for each kind of write. Any error of a call fails the workload.
+    """Each driver has a worker for each kind of write, and one for concurrent reads. Any error of a call fails the workload.
 
     A transaction increments two accounts, which must therefore be equal in its result. The history has each account
     as a counter of its own. If they are linearizable and always equal, the transactions are strictly serializable.
@@ -57,9 +59,10 @@ class Workload:
         driver = next(iter(self.drivers.values()))
         span, result = await self.call(None, driver, "kv_set", key=REGISTER, value=encode_value("0"))
         self.record(span, REGISTER, "set", {"value": "0", "ttl_ms": None}, written(result["version"]))
+        await self.increment(None, driver)
 
         for client in self.drivers:
-            for work in (self.increment, self.swap, self.transact):
+            for work in (self.increment, self.swap, self.transact, self.read_concurrently):
                 self.iterations[client, work] = 0
                 self.workers.append(asyncio.create_task(self.keep_working(client, work)))
 
@@ -101,8 +104,10 @@ class Workload:
 
     async def call(self, client, driver, op, **fields):
         """Returns the times of the call and of its return, and its result."""
-        start = time.monotonic_ns()
-        result = await driver.send(op, **fields)
+        return await self.follow(client, op, time.monotonic_ns(), driver.send(op, **fields))
+
+    async def follow(self, client, op, start, call):
+        result = await call
         end = time.monotonic_ns()
 
         self.calls[client] += 1
@@ -117,7 +122,17 @@ class Workload:
         )
 
     async def read(self, client, driver, key):
-        span, entry = await self.call(client, driver, "kv_get", key=key)
+        return self.record_read(key, *await self.call(client, driver, "kv_get", key=key))
+
+    async def read_concurrently(self, client, driver):
+        keys = [COUNTER, REGISTER] * (CONCURRENT_READS // 2)
+        start = time.monotonic_ns()
+        calls = driver.send_at_once([{"op": "kv_get", "key": key} for key in keys])
+        results = await asyncio.gather(*(self.follow(client, "kv_get", start, call) for call in calls))
+        for key, (span, entry) in zip(keys, results):
+            self.record_read(key, span, entry)
+
+    def record_read(self, key, span, entry):
         seen = {"value": str(decode_value(entry["value"])), "version": int(entry["version"])}
         self.record(span, key, "get", "linearizable", {"read": seen})
         return seen["value"], seen["version"]
