@@ -70,7 +70,7 @@ pub fn parse_with(text: &str, policy: TlsPolicy) -> Result<String, EndpointError
     }
 
     let port = parsed.port_u16().unwrap_or(port_default);
-    let url = format!("{scheme}://{}:{port}{}", parsed.host(), path.trim_end_matches('/'));
+    let url = format!("{scheme}://{}:{port}{}", unescape_zone(parsed.host()), path.trim_end_matches('/'));
     url.parse::<Uri>().map_err(|_| wrong())?;
 
     if scheme == "http" && policy == TlsPolicy::Required {
@@ -92,6 +92,14 @@ pub(crate) fn redact(text: &str) -> String {
     }
 }
 
+/// Accepts the zone of an IPv6 address also in the form for a URL, `[fe80::1%25eth0]`.
+fn unescape_zone(host: &str) -> String {
+    match host.split_once("%25") {
+        Some((address, zone)) if zone != "]" => format!("{address}%{zone}"),
+        _ => host.to_owned(),
+    }
+}
+
 fn has_port(authority: &str) -> bool {
     let after_v6 = authority.rsplit_once(']').map_or(authority, |(_, rest)| rest);
     after_v6.contains(':')
@@ -110,6 +118,9 @@ mod tests {
             ("node-1", "http://node-1:7070"),
             ("[::1]:7070", "http://[::1]:7070"),
             ("[::1]", "http://[::1]:7070"),
+            ("[fe80::1%eth0]:7071", "http://[fe80::1%eth0]:7071"),
+            ("http://[fe80::1%25eth0]", "http://[fe80::1%eth0]:80"),
+            ("[fe80::1%25]", "http://[fe80::1%25]:7070"),
             ("http://node-1", "http://node-1:80"),
             ("https://node-1", "https://node-1:443"),
             ("https://cache.example.com/quorate/", "https://cache.example.com:443/quorate"),

@@ -273,6 +273,11 @@ async fn connect(
         None => uri.clone(),
     };
 
+    let uri = match uri.authority().and_then(|authority| without_zone(authority.as_str())) {
+        Some(authority) => format!("{}://{authority}", uri.scheme_str().unwrap_or("http")).parse()?,
+        None => uri,
+    };
+
     // Let `https` URIs pass, because the connector around this one adds TLS.
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -301,11 +306,19 @@ fn move_host_to_header(request: &mut Request<Bytes>) -> Result<Uri, PeerError> {
         Some(port) if port != default_port(&uri) => authority.rsplit('@').next(),
         _ => uri.host(),
     };
-    let host = host.and_then(|host| HeaderValue::from_str(host).ok());
+    let host =
+        host.and_then(|host| HeaderValue::from_str(without_zone(host).as_deref().unwrap_or(host)).ok());
     let host = host.ok_or_else(|| PeerError::Unreachable("the URL has no host".to_owned()))?;
 
     request.headers_mut().entry(HOST).or_insert(host);
     Ok(uri)
+}
+
+/// Removes the zone of an IPv6 address, if there is one. It names an interface of this machine, so only the
+/// dial uses it.
+fn without_zone(authority: &str) -> Option<String> {
+    let (address, rest) = authority.split_once('%')?;
+    Some(format!("{address}]{}", rest.split_once(']')?.1))
 }
 
 fn default_port(uri: &Uri) -> u16 {
@@ -382,6 +395,17 @@ mod tests {
             assert_eq!(entry.unwrap().unwrap().value.text(), Some(host.as_str()));
         }
         assert!(accepted.load(Ordering::Relaxed) <= 3, "{accepted:?}");
+    }
+
+    #[test]
+    fn zone_does_not_reach_the_host_header() {
+        for (url, host) in
+            [("http://[fe80::1%eth0]:7070/", "[fe80::1]:7070"), ("http://[::1%1]:80/", "[::1]")]
+        {
+            let mut request = Request::get(url).body(Bytes::new()).unwrap();
+            assert_eq!(move_host_to_header(&mut request).unwrap(), url);
+            assert_eq!(request.headers()[HOST], host);
+        }
     }
 
     #[tokio::test]
