@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::fake_nodes::{FakeNodes, Reply, Sent, lost, refuse, respond, unreachable};
 use super::*;
-use crate::{AttemptReport, Cache, Consistency, ProblemType};
+use crate::{AttemptReport, Cache, ClientOptions, Consistency, ProblemType};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -177,6 +177,39 @@ async fn token_function_that_fails_or_hangs_sends_nothing() {
         assert!(error.outcome() == Outcome::NotApplied && error.is_temporary(), "{error:?}");
     }
     assert_eq!((nodes.requests().len(), nodes.now_ms()), (0, 5000));
+}
+
+/// Returns a client whose hook records the result and the duration of each attempt.
+fn recording(client: Client) -> (Client, Arc<Mutex<Vec<String>>>) {
+    let reports = Arc::new(Mutex::new(Vec::new()));
+    let seen = reports.clone();
+    (client.on_attempt(move |it| seen.lock().push(format!("{:?} {:?}", it.result, it.duration))), reports)
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_reports_a_malformed_response_as_a_failure_and_a_timeout_as_cancelled() {
+    let (client, _) = FakeNodes::start(&["a"], |sent| match sent.number {
+        0 => respond(200, "<html>"),
+        1 => one(),
+        _ => Reply::Silence,
+    });
+    let (client, reports) = recording(client);
+
+    client.get("k").await.unwrap();
+    client.call(&ApiRequest::new(Method::GET, "/v1/x")).await.unwrap_err();
+    assert_eq!(*reports.lock(), ["NoResponse 0ns", "Status(200) 0ns", "Cancelled 5s"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_includes_the_time_in_the_queue() {
+    let options = ClientOptions { max_connections: 1, ..ClientOptions::default() };
+    let (client, _) = FakeNodes::start_with(&["a"], &options, |_| one().after_ms(50));
+    let (client, reports) = recording(client);
+
+    let short = client.clone().timeout(Duration::from_millis(70));
+    let (first, second, third) = tokio::join!(biased; client.get("k"), client.get("k"), short.get("k"));
+    assert!(first.is_ok() && second.is_ok() && third.is_err());
+    assert_eq!(*reports.lock(), ["Status(200) 50ms", "Cancelled 70ms", "Status(200) 100ms"]);
 }
 
 #[tokio::test(start_paused = true)]

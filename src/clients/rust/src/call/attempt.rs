@@ -14,6 +14,7 @@ use crate::{PeerClient, PeerError, ResponseBody};
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 pub(super) const TIMED_OUT: &str = "timed out waiting for a response";
 pub(super) const NOT_CONNECTED: &str = "timed out waiting for a connection";
+pub(super) const NOT_RESOLVED: &str = "timed out waiting for the lookup of the name";
 
 /// What a call needs of a successful response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::attempt::Received;
+use super::attempt::{NOT_CONNECTED, Received, TIMED_OUT};
 use crate::routing::Endpoint;
 use crate::{Client, PeerError};
 
@@ -20,7 +20,8 @@ pub struct AttemptReport {
     pub endpoint: Arc<str>,
     /// The address to which the attempt was sent, if the URL has a host name.
     pub address: Option<IpAddr>,
-    /// The time until the end of the response, or until the start of a streaming one.
+    /// The time until the end of the response, or until the start of a streaming one. It includes the time in
+    /// the queue for a connection.
     pub duration: Duration,
     /// How the attempt ended.
     pub result: AttemptResult,
@@ -35,11 +36,11 @@ pub struct AttemptReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AttemptResult {
-    /// A response with this HTTP status arrived.
+    /// A complete, well-formed response with this HTTP status arrived, or a stream has started.
     Status(u16),
     /// No connection could be made, or the node's certificate is not trusted.
     Unreachable,
-    /// The request was sent, but no complete response arrived.
+    /// The request was sent, but its response was lost or malformed.
     NoResponse,
     /// The client stopped waiting, usually because the call has ended.
     Cancelled,
@@ -67,11 +68,22 @@ impl fmt::Debug for AttemptHook {
 }
 
 impl AttemptHook {
-    pub(super) fn start(&self, endpoint: &Endpoint, kind: AttemptKind, is_probe: bool) -> Reporter<'_> {
+    pub(super) fn start(
+        &self,
+        endpoint: &Endpoint,
+        kind: AttemptKind,
+        is_probe: bool,
+        started: Instant,
+    ) -> Reporter<'_> {
         let result = AttemptResult::Cancelled;
         let (endpoint, address) = (endpoint.url.clone(), endpoint.pool.address);
         let report = AttemptReport { endpoint, address, duration: Duration::ZERO, result, kind, is_probe };
-        Reporter { hook: self, started: Instant::now(), report }
+        Reporter { hook: self, started, ended: None, report }
+    }
+
+    /// Returns a number that only the clones of this hook have.
+    pub(super) fn address(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
     }
 }
 
@@ -79,24 +91,36 @@ impl AttemptHook {
 pub(super) struct Reporter<'a> {
     hook: &'a AttemptHook,
     started: Instant,
+    ended: Option<Instant>,
     report: AttemptReport,
 }
 
 impl Reporter<'_> {
-    pub(super) fn finish(mut self, result: &Result<Received, PeerError>) {
+    pub(super) fn finish(&mut self, result: &Result<Received, PeerError>) {
+        self.ended = Some(Instant::now());
         self.report.result = match result {
             Ok(received) => AttemptResult::Status(received.status.as_u16()),
+            // An attempt with a time limit of its own ends in this way when the call stops waiting.
+            Err(PeerError::Unreachable(detail) | PeerError::NoResponse(detail))
+                if [NOT_CONNECTED, TIMED_OUT].contains(&detail.as_str()) =>
+            {
+                AttemptResult::Cancelled
+            }
             Err(PeerError::Unreachable(_) | PeerError::Untrusted(_) | PeerError::Closed(_)) => {
                 AttemptResult::Unreachable
             }
             Err(PeerError::NoResponse(_)) => AttemptResult::NoResponse,
         };
     }
+
+    pub(super) fn report_malformed(mut self) {
+        self.report.result = AttemptResult::NoResponse;
+    }
 }
 
 impl Drop for Reporter<'_> {
     fn drop(&mut self) {
-        self.report.duration = self.started.elapsed();
+        self.report.duration = self.ended.unwrap_or_else(Instant::now) - self.started;
 
         // A broken hook must not lose the result of a write. The panic handler has already printed the panic.
         drop(catch_unwind(AssertUnwindSafe(|| self.hook.0(&self.report))));
@@ -106,7 +130,7 @@ impl Drop for Reporter<'_> {
 impl Client {
     /// Sets a function that receives a report of each attempt when it ends, for example to feed metrics.
     ///
-    /// The function runs in the caller's task, so it must not block. Its panic does not affect the call,
+    /// The function runs in the task of a caller, so it must not block. Its panic does not affect the call,
     /// unless the program is built to abort on a panic.
     pub fn on_attempt(self, hook: impl Fn(&AttemptReport) + Send + Sync + 'static) -> Self {
         Self { on_attempt: Some(AttemptHook(Arc::new(hook))), ..self }

@@ -25,10 +25,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use self::waits::Waits;
-use super::attempt::{Expect, NOT_CONNECTED, Received, TIMED_OUT, exchange};
+use super::attempt::{Expect, NOT_CONNECTED, NOT_RESOLVED, Received, TIMED_OUT, exchange};
 use super::cluster_clock::{LocalTime, Reading};
+use super::hook::Reporter;
 use super::{AttemptKind, Backoff, QuickCalls};
-use crate::pool::{Dialling, Permit, PoolAccess};
+use crate::pool::{Dialling, PoolAccess};
 use crate::request::Delivery;
 use crate::routing::{Candidate, Endpoint};
 use crate::{
@@ -67,6 +68,8 @@ pub(crate) struct Call<'a> {
     /// The endpoint that has just responded to this call's probe.
     preferred: Option<Arc<Endpoint>>,
 
+    /// The report of the latest success. It is held back, because the caller may find the body malformed.
+    unconfirmed: Option<Reporter<'a>>,
     /// The attempts in flight, oldest first.
     in_flight: Vec<Attempt<'a>>,
     /// The history of this call at each endpoint that it has tried.
@@ -109,6 +112,7 @@ struct Attempt<'a> {
     sent: LocalTime,
     dialling: Dialling,
     response: BoxFuture<'a, Result<Received, PeerError>>,
+    reporter: Option<Reporter<'a>>,
 }
 
 /// Why an attempt was sent.
@@ -174,6 +178,7 @@ impl<'a> Call<'a> {
             reading: None,
             latest: None,
             preferred: None,
+            unconfirmed: None,
             in_flight: Vec::new(),
             tried: Vec::new(),
             last_activity: Arc::new(Mutex::new(now)),
@@ -196,17 +201,24 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Replaces the hedge delay that results from the timeout.
+    pub(super) fn hedging_after(mut self, hedge_delay: Duration) -> Self {
+        self.hedge_delay = hedge_delay;
+        self
+    }
+
     /// Returns the endpoint of the response that [`Self::next_success`] has just returned.
     pub(crate) fn responder(&self) -> Arc<Endpoint> {
         self.latest.clone().expect("an attempt has ended")
     }
 
-    /// Sends attempts until one succeeds, or the call fails.
+    /// Sends attempts until one succeeds, or the call fails. Dropping the future leaves the call as it is.
     pub(crate) async fn next_success(&mut self) -> Result<Success, ClientError> {
+        self.unconfirmed = None;
         loop {
             let next_start = self.send_if_due()?;
             if self.in_flight.is_empty() && next_start.is_none() {
-                return Err(self.failure());
+                return Err(self.failure_so_far());
             }
 
             // Only a hedged call must wake up at its deadline. With the other kinds of delivery, each attempt
@@ -221,11 +233,11 @@ impl<'a> Call<'a> {
             match ended {
                 Some(Event::AttemptEnded(position, result)) => {
                     if let Some(settled) = self.end_attempt(position, result) {
-                        self.waits = Waits::default();
+                        self.cancel_waits();
                         return settled;
                     }
                 }
-                None if next_start.is_none() => return Err(self.failure()),
+                None if next_start.is_none() => return Err(self.failure_so_far()),
                 Some(Event::WaitEnded) | None => {}
             }
         }
@@ -244,6 +256,10 @@ impl<'a> Call<'a> {
 
     /// Continues the call after the latest response was lost or malformed.
     pub(crate) fn retry_lost(&mut self, detail: String) {
+        if let Some(reporter) = self.unconfirmed.take() {
+            reporter.report_malformed();
+        }
+
         let endpoint = self.responder();
         endpoint.report_broken();
         self.has_unknown_attempt = true;
@@ -297,7 +313,7 @@ impl<'a> Call<'a> {
     fn send(
         &mut self,
         candidate: &Candidate,
-        permit: Option<Permit>,
+        waits: Waits,
         kind: Kind,
         endpoints_left: usize,
     ) -> Result<(), ClientError> {
@@ -307,7 +323,8 @@ impl<'a> Call<'a> {
         let (node_timeout, limit) = self.time_limits(sent, endpoints_left);
         let mut request = self.request.to_http(&endpoint.url, node_timeout)?;
         self.add_headers(request.headers_mut(), candidate);
-        let access = PoolAccess::new(&endpoint.pool, permit);
+        let reporter = self.start_report(&waits, kind);
+        let access = PoolAccess::new(&endpoint.pool, waits.into_permit());
         let dialling = access.dialling.clone();
         request.extensions_mut().insert(access.clone());
 
@@ -318,11 +335,6 @@ impl<'a> Call<'a> {
             let cancelled = self.in_flight.remove(oldest_hedge.unwrap_or(1));
             self.has_unknown_attempt |= !cancelled.dialling.get();
         }
-
-        let reporter =
-            self.client.on_attempt.as_ref().map(|hook| {
-                hook.start(&endpoint, self.reported_kind(kind), self.expect == Expect::ClusterTime)
-            });
 
         match self.tried.iter_mut().find(|history| history.endpoint == endpoint) {
             Some(history) => history.attempts += 1,
@@ -347,9 +359,6 @@ impl<'a> Call<'a> {
 
             // The attempt keeps its permit until here, even if the transport drops the request earlier.
             drop(access);
-            if let Some(reporter) = reporter {
-                reporter.finish(&result);
-            }
             result
         });
         self.in_flight.push(Attempt {
@@ -360,8 +369,22 @@ impl<'a> Call<'a> {
             sent: self.client.shared.clock.local_time(),
             dialling,
             response,
+            reporter,
         });
         Ok(())
+    }
+
+    /// Begins the report of an attempt, whose duration includes its waits.
+    fn start_report(&self, waits: &Waits, kind: Kind) -> Option<Reporter<'a>> {
+        let (hook, endpoint) = (self.client.on_attempt.as_ref()?, waits.endpoint.as_ref()?);
+        Some(hook.start(endpoint, self.reported_kind(kind), self.expect == Expect::ClusterTime, waits.since?))
+    }
+
+    /// Ends the waits of the next attempt, if it has any, and reports that attempt as cancelled.
+    fn cancel_waits(&mut self) {
+        let waits = std::mem::take(&mut self.waits);
+        let kind = if matches!(self.next, Next::Hedge) { Kind::Hedge } else { Kind::Regular };
+        drop(self.start_report(&waits, kind));
     }
 
     /// Returns what the attempt hook calls the attempt that is about to be sent.
@@ -412,7 +435,11 @@ impl<'a> Call<'a> {
         position: usize,
         result: Result<Received, PeerError>,
     ) -> Option<Result<Success, ClientError>> {
-        let Attempt { endpoint, is_discovered, kind, first_sent, sent, .. } = self.in_flight.remove(position);
+        let Attempt { endpoint, is_discovered, kind, first_sent, sent, mut reporter, .. } =
+            self.in_flight.remove(position);
+        if let Some(reporter) = &mut reporter {
+            reporter.finish(&result);
+        }
         self.first_duration = first_sent.map(|start| start.elapsed());
         self.latest = Some(endpoint.clone());
         let Received { status, headers, body, stream } = match result {
@@ -438,12 +465,14 @@ impl<'a> Call<'a> {
         let url = endpoint.url.to_string();
         if status.is_success() {
             endpoint.restore();
+            self.unconfirmed = reporter;
             return Some(Ok((
                 ApiResponse { headers, body, endpoint: url, is_write: self.request.is_write },
                 stream,
             )));
         }
 
+        drop(reporter);
         let mut problem = ProblemDetails::parse(status.as_u16(), &body).with_response(&url, &headers);
         if !problem.is_transient() {
             endpoint.restore();
@@ -553,24 +582,37 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Returns the error with which the call ends.
-    fn failure(&mut self) -> ClientError {
-        let is_write = self.request.is_write;
-        if let Some(silent) = self.latest_sent() {
-            let endpoint = silent.endpoint.url.to_string();
-            self.record(ClientError::NoResponse { endpoint, detail: TIMED_OUT.to_owned(), is_write });
-        } else if let Some(dialling) = self.in_flight.last() {
-            self.record_unsent(&dialling.endpoint.url.clone(), NOT_CONNECTED);
-        }
+    /// Returns the error with which the call would end now.
+    pub(super) fn failure_so_far(&self) -> ClientError {
+        let unsent = |endpoint: &Endpoint, detail: &str| ClientError::Unreachable {
+            endpoint: endpoint.url.to_string(),
+            detail: detail.to_owned(),
+            is_untrusted: false,
+        };
+        let waiting =
+            self.in_flight.last().map(|dialling| &dialling.endpoint).or(self.waits.endpoint.as_ref());
 
-        let error = self.error.take().unwrap_or_else(|| match &self.request.delivery {
-            Delivery::Pinned { endpoint, .. } => ClientError::Unreachable {
-                endpoint: endpoint.url.to_string(),
-                detail: "the endpoint has just failed or been silent".to_owned(),
-                is_untrusted: false,
+        let error = match (self.latest_sent(), self.error.clone()) {
+            (Some(silent), earlier) if !self.has_final_refusal() => {
+                let (endpoint, is_write) = (silent.endpoint.url.to_string(), self.request.is_write);
+                ClientError::NoResponse { endpoint, detail: TIMED_OUT.to_owned(), is_write }
+                    .following(earlier)
+            }
+            (_, Some(error)) => error,
+            (_, None) => match (waiting, &self.request.delivery) {
+                (Some(endpoint), _) => unsent(endpoint, NOT_CONNECTED),
+                (None, Delivery::Pinned { endpoint, .. }) => {
+                    unsent(endpoint, "the endpoint has just failed or been silent")
+                }
+                // The call is still waiting for the first address of a name.
+                (None, _) if self.waits.has_lookup() => ClientError::Unreachable {
+                    endpoint: self.client.shared.endpoints.first_url().to_owned(),
+                    detail: NOT_RESOLVED.to_owned(),
+                    is_untrusted: false,
+                },
+                (None, _) => ClientError::Invalid("no endpoint is configured".to_owned()),
             },
-            _ => ClientError::Invalid("no endpoint is configured".to_owned()),
-        });
+        };
         if self.is_outcome_unknown() { error.with_unknown_outcome() } else { error }
     }
 }
@@ -579,6 +621,8 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         // Only now is it certain that the caller has accepted the response, and does not retry.
         self.record_duration();
+        self.unconfirmed = None;
+        self.cancel_waits();
 
         // If a hedge overtook a silent attempt, one node is slow and the cluster is not overloaded. Such
         // hedges therefore do not count against the budget.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::waits::Waits;
 use super::{Call, History, Kind, Next};
 use crate::ClientError;
-use crate::call::attempt::NOT_CONNECTED;
+use crate::call::attempt::{NOT_CONNECTED, NOT_RESOLVED};
 use crate::request::Delivery;
 use crate::routing::{Candidate, Choices, Endpoint, Unresolved};
 
@@ -25,14 +25,16 @@ impl Call<'_> {
             let deadline = self.deadline;
             let in_time = |start: Instant| (start < deadline).then_some(start);
 
-            // The attempt keeps its place in a queue only if this iteration puts the waits back.
-            let mut waits = std::mem::take(&mut self.waits);
-            if let Some(endpoint) = &waits.endpoint
-                && now >= deadline
+            if now >= deadline
+                && let Some(endpoint) = self.waits.endpoint.clone()
             {
                 self.record_unsent(&endpoint.url, NOT_CONNECTED);
+                self.cancel_waits();
                 return Ok(None);
             }
+
+            // The attempt keeps its place in a queue only if this iteration puts the waits back.
+            let mut waits = std::mem::take(&mut self.waits);
 
             let silent_at =
                 *self.last_activity.lock() + self.next_hedge_delay() + self.request.expected_silence();
@@ -78,7 +80,7 @@ impl Call<'_> {
             if kind == Kind::Regular && is_repeated {
                 self.backoff.double();
             }
-            self.send(candidate, waits.into_permit(), kind, candidates.len() + unresolved.len())?;
+            self.send(candidate, waits, kind, candidates.len() + unresolved.len())?;
         }
     }
 
@@ -161,7 +163,7 @@ impl Call<'_> {
             match (wait_until, &failure) {
                 (Some(time), _) => plan_at = Some(plan_at.map_or(time, |earlier| time.min(earlier))),
                 (None, Some((_, detail))) => self.record_unsent(&url, detail),
-                (None, None) => self.record_unsent(&url, "timed out waiting for the lookup of the name"),
+                (None, None) => self.record_unsent(&url, NOT_RESOLVED),
             }
         }
         plan_at
@@ -174,7 +176,7 @@ impl Call<'_> {
         endpoint: &Arc<Endpoint>,
         now: Instant,
     ) -> Option<Instant> {
-        waits.select(endpoint);
+        waits.select(endpoint, now);
         if self.request.is_queued && !waits.acquire(endpoint) {
             // The attempt must move on when the endpoint becomes avoided, or another one is restored.
             let check_at = now + self.client.hedge_delay;
@@ -185,7 +187,7 @@ impl Call<'_> {
     }
 
     /// Records why an attempt could not start, unless an attempt that did start has explained the failure.
-    pub(super) fn record_unsent(&mut self, url: &str, detail: &str) {
+    fn record_unsent(&mut self, url: &str, detail: &str) {
         self.error.get_or_insert_with(|| ClientError::Unreachable {
             endpoint: url.to_owned(),
             detail: detail.to_owned(),

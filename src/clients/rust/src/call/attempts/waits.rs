@@ -17,6 +17,8 @@ use crate::routing::{Endpoint, Lookup};
 pub(super) struct Waits {
     /// The endpoint for which the attempt waits.
     pub(super) endpoint: Option<Arc<Endpoint>>,
+    /// When the attempt has chosen that endpoint.
+    pub(super) since: Option<Instant>,
     /// The attempt's place in that endpoint's queue.
     queued: Option<BoxFuture<'static, Option<Permit>>>,
     permit: Option<Permit>,
@@ -27,9 +29,9 @@ pub(super) struct Waits {
 
 impl Waits {
     /// Chooses the endpoint of the attempt. A change of endpoint leaves the previous queue.
-    pub(super) fn select(&mut self, endpoint: &Arc<Endpoint>) {
+    pub(super) fn select(&mut self, endpoint: &Arc<Endpoint>, now: Instant) {
         if self.endpoint.as_ref() != Some(endpoint) {
-            *self = Self { endpoint: Some(endpoint.clone()), ..Self::default() };
+            *self = Self { endpoint: Some(endpoint.clone()), since: Some(now), ..Self::default() };
         }
     }
 
@@ -65,6 +67,10 @@ impl Waits {
 
     pub(super) fn wake_after(&mut self, lookup: Lookup) {
         self.lookups.push(Box::pin(lookup.ended()));
+    }
+
+    pub(super) fn has_lookup(&self) -> bool {
+        !self.lookups.is_empty()
     }
 
     pub(super) fn into_permit(self) -> Option<Permit> {
