@@ -15,8 +15,8 @@ use crate::{
 };
 
 #[derive(Serialize)]
-struct BatchBody<'a> {
-    operations: Vec<OperationBody<'a>>,
+pub(crate) struct BatchBody<'a> {
+    pub(crate) operations: Vec<OperationBody<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -157,8 +157,8 @@ fn parse(
 
         // `stored` means that the cluster has recorded this result under the idempotency key, even if it is
         // an error.
-        let ResultStatus { stored, .. } = serde_json::from_str(json.get())?;
-        let is_settled = operation.is_write() && (result.is_ok() || stored == Some(true));
+        let is_settled = operation.is_write()
+            && (result.is_ok() || serde_json::from_str::<ResultStatus>(json.get())?.stored == Some(true));
         parsed.push(Progress { result, is_settled });
     }
     Ok(parsed)

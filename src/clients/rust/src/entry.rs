@@ -123,6 +123,42 @@ pub(crate) struct ReceivedEntry {
     expires_in_ms: Option<u64>,
 }
 
+/// The JSON form of a read's result in a batch, which is parsed in one pass whether it is an entry or a
+/// problem.
+#[derive(Deserialize)]
+pub(crate) struct ReceivedRead {
+    status: u16,
+    r#type: Option<String>,
+    value: Option<Box<RawValue>>,
+    value_b64: Option<Box<RawValue>>,
+    content_type: Option<String>,
+    version: Option<u64>,
+    expires_in_ms: Option<u64>,
+}
+
+impl ReceivedRead {
+    /// Returns the entry of a hit or the `None` of a miss, unless the result is neither.
+    pub(crate) fn hit_or_miss(self) -> Option<Option<FetchedEntry>> {
+        let Self { status, r#type, value, value_b64, content_type, version, expires_in_ms } = self;
+        if status != 200 {
+            return (status == 404 && r#type? == "/problems/miss").then_some(None);
+        }
+
+        let (key, key_b64, created_ms, version) = (None, None, None, version?);
+        let received = ReceivedEntry {
+            key,
+            key_b64,
+            value,
+            value_b64,
+            content_type,
+            version,
+            created_ms,
+            expires_in_ms,
+        };
+        received.entry().ok().map(Some)
+    }
+}
+
 /// Decodes a key that was sent as text or, if it is not valid UTF-8, as base64.
 pub fn decode_key(key: Option<String>, key_b64: Option<String>) -> Option<Bytes> {
     key.map(Bytes::from).or_else(|| BASE64.decode(key_b64?).ok().map(Bytes::from))

@@ -389,7 +389,7 @@ mod tests {
             hedge_delay: Some(minute),
             ..Default::default()
         };
-        let client = Client::new(options).unwrap();
+        let client = Client::new(options).unwrap().share_reads(false);
 
         for entry in join_all((0..200).map(|_| client.get("k"))).await {
             assert_eq!(entry.unwrap().unwrap().value.text(), Some(host.as_str()));

@@ -6,7 +6,6 @@ use hyper::{Method, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::entry::ReceivedEntry;
 use crate::{ApiRequest, Client, ClientError, FetchedEntry, ProblemType, Put, PutResult, after, millis};
 
 /// The guarantee of a read. See `docs/concepts/guarantees.md`.
@@ -46,6 +45,7 @@ pub(crate) struct Counter {
 
 impl Client {
     /// Reads a key. The read is linearizable: it sees every write that was acknowledged before it began.
+    /// Concurrent reads may [share a request](Self::share_reads).
     ///
     /// # Errors
     /// If no node has served the call by its deadline, or the cluster has refused it.
@@ -62,12 +62,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         consistency: Consistency,
     ) -> Result<Option<FetchedEntry>, ClientError> {
-        let request = ApiRequest::for_key(Method::GET, &self.namespace, key.as_ref(), consistency.query());
-        match self.call_json::<ReceivedEntry>(&request.hedged()).await {
-            Ok(received) => received.entry().map(Some),
-            Err(error) if error.is_miss() => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(self.read(key.as_ref(), consistency, self.timeout).await?.entry)
     }
 
     /// Sets a key.

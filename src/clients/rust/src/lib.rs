@@ -90,7 +90,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
-use self::call::{AttemptHook, ClusterClock, HedgeBudget, QuickCalls, SharedProbes};
+use self::call::{AttemptHook, ClusterClock, HedgeBudget, QuickCalls, SharedProbes, SharedReads};
 pub use self::call::{AttemptKind, AttemptReport, AttemptResult};
 pub use self::endpoint::{
     ENDPOINT_DEFAULT, EndpointError, HOST_DEFAULT, TlsPolicy, parse as parse_endpoint,
@@ -160,6 +160,7 @@ pub struct Client {
     /// Whether the client learns the other nodes from the cluster.
     has_discovery: bool,
     fails_fast: bool,
+    shares_reads: bool,
 }
 
 /// The state that all calls of a client update.
@@ -175,6 +176,7 @@ struct Shared {
     quick_reads: QuickCalls,
     quick_writes: QuickCalls,
     probes: SharedProbes,
+    reads: SharedReads,
     releases: Releases,
 }
 
@@ -243,6 +245,7 @@ impl Client {
                 quick_reads: QuickCalls::default(),
                 quick_writes: QuickCalls::default(),
                 probes: SharedProbes::default(),
+                reads: SharedReads::default(),
                 releases: Releases::default(),
             }),
             peers,
@@ -255,6 +258,7 @@ impl Client {
             counts_quick_calls: options.hedge_delay.is_none(),
             has_discovery: options.discovery,
             fails_fast: false,
+            shares_reads: true,
         }
     }
 

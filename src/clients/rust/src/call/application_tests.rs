@@ -21,27 +21,27 @@ fn one() -> Reply {
     respond(200, r#"{"value":1,"version":1}"#)
 }
 
-fn keys(count: usize) -> Vec<String> {
+pub(super) fn keys(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
 
-fn keys_of(sent: &Sent) -> Vec<String> {
+pub(super) fn keys_of(sent: &Sent) -> Vec<String> {
     let body: Value = serde_json::from_slice(&sent.body).unwrap();
     body["operations"].as_array().unwrap().iter().map(|each| each["key"].as_str().unwrap().into()).collect()
 }
 
 /// Responds to a batch with a result for each position and key.
-fn results(sent: &Sent, result: impl Fn(usize, &str) -> Value) -> Reply {
+pub(super) fn results(sent: &Sent, result: impl Fn(usize, &str) -> Value) -> Reply {
     let results: Vec<_> = keys_of(sent).iter().enumerate().map(|(at, key)| result(at, key)).collect();
     respond(200, &json!({ "results": results }).to_string())
 }
 
 /// Returns a result that suits a read, a write and a deletion.
-fn success(key: &str) -> Value {
+pub(super) fn success(key: &str) -> Value {
     json!({ "status": 200, "value": key, "version": 1, "created": true, "deleted": true })
 }
 
-fn problem(status: u16, name: &str) -> Value {
+pub(super) fn problem(status: u16, name: &str) -> Value {
     json!({ "status": status, "type": format!("/problems/{name}"), "outcome": "not_applied" })
 }
 
@@ -179,39 +179,6 @@ async fn token_function_that_fails_or_hangs_sends_nothing() {
     assert_eq!((nodes.requests().len(), nodes.now_ms()), (0, 5000));
 }
 
-/// Returns a client whose hook records the result and the duration of each attempt.
-fn recording(client: Client) -> (Client, Arc<Mutex<Vec<String>>>) {
-    let reports = Arc::new(Mutex::new(Vec::new()));
-    let seen = reports.clone();
-    (client.on_attempt(move |it| seen.lock().push(format!("{:?} {:?}", it.result, it.duration))), reports)
-}
-
-#[tokio::test(start_paused = true)]
-async fn hook_reports_a_malformed_response_as_a_failure_and_a_timeout_as_cancelled() {
-    let (client, _) = FakeNodes::start(&["a"], |sent| match sent.number {
-        0 => respond(200, "<html>"),
-        1 => one(),
-        _ => Reply::Silence,
-    });
-    let (client, reports) = recording(client);
-
-    client.get("k").await.unwrap();
-    client.call(&ApiRequest::new(Method::GET, "/v1/x")).await.unwrap_err();
-    assert_eq!(*reports.lock(), ["NoResponse 0ns", "Status(200) 0ns", "Cancelled 5s"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn hook_includes_the_time_in_the_queue() {
-    let options = ClientOptions { max_connections: 1, ..ClientOptions::default() };
-    let (client, _) = FakeNodes::start_with(&["a"], &options, |_| one().after_ms(50));
-    let (client, reports) = recording(client);
-
-    let short = client.clone().timeout(Duration::from_millis(70));
-    let (first, second, third) = tokio::join!(biased; client.get("k"), client.get("k"), short.get("k"));
-    assert!(first.is_ok() && second.is_ok() && third.is_err());
-    assert_eq!(*reports.lock(), ["Status(200) 50ms", "Cancelled 70ms", "Status(200) 100ms"]);
-}
-
 #[tokio::test(start_paused = true)]
 async fn hook_reports_every_attempt_and_its_panic_is_ignored() {
     let (client, _) = FakeNodes::start(&["a", "b", "c"], |sent| match sent.number {
@@ -240,6 +207,39 @@ async fn hook_reports_every_attempt_and_its_panic_is_ignored() {
     client.invalidate_tags(["t"]).await.unwrap();
     assert!(reports.lock()[5].ends_with("NoResponse First false"));
     assert!(reports.lock()[7].ends_with("Status(200) Retry false"));
+}
+
+/// Returns a client whose hook records the result and the duration of each attempt.
+fn recording(client: Client) -> (Client, Arc<Mutex<Vec<String>>>) {
+    let reports = Arc::new(Mutex::new(Vec::new()));
+    let seen = reports.clone();
+    (client.on_attempt(move |it| seen.lock().push(format!("{:?} {:?}", it.result, it.duration))), reports)
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_reports_a_malformed_response_as_a_failure_and_a_timeout_as_cancelled() {
+    let (client, _) = FakeNodes::start(&["a"], |sent| match sent.number {
+        0 => respond(200, "<html>"),
+        1 => one(),
+        _ => Reply::Silence,
+    });
+    let (client, reports) = recording(client);
+
+    client.get("k").await.unwrap();
+    client.call(&ApiRequest::new(Method::GET, "/v1/x")).await.unwrap_err();
+    assert_eq!(*reports.lock(), ["NoResponse 0ns", "Status(200) 0ns", "Cancelled 5s"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_includes_the_time_in_the_queue() {
+    let options = ClientOptions { max_connections: 1, ..ClientOptions::default() };
+    let (client, _) = FakeNodes::start_with(&["a"], &options, |_| one().after_ms(50));
+    let (client, reports) = recording(client.share_reads(false));
+
+    let short = client.clone().timeout(Duration::from_millis(70));
+    let (first, second, third) = tokio::join!(biased; client.get("k"), client.get("k"), short.get("k"));
+    assert!(first.is_ok() && second.is_ok() && third.is_err());
+    assert_eq!(*reports.lock(), ["Status(200) 50ms", "Cancelled 70ms", "Status(200) 100ms"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -248,7 +248,7 @@ async fn old_address_is_dialled_after_a_new_lookup_or_one_hedge_delay() {
 #[tokio::test(start_paused = true)]
 async fn attempts_queue_in_order_and_the_queue_causes_no_hedge() {
     let (client, nodes) = with_limit(2, &["a", "b"], |_| one().after_ms(200));
-    let client = &client;
+    let client = &client.share_reads(false);
     join_all((0..7).map(|key| async move { client.get(key.to_string()).await.unwrap() })).await;
     assert_eq!(nodes.timeline(), "a@0 a@0 a@200 a@200 a@400 a@400 a@600");
     assert!(nodes.requests().is_sorted_by_key(|sent| &sent.path));
@@ -292,7 +292,7 @@ async fn watches_waits_renewals_and_releases_do_not_queue() {
 async fn time_in_the_queue_does_not_restart_a_request_for_a_fill_lease() {
     let miss = |_: &Sent| refuse(404, "miss", "not_applied").with("cache-status", "absent").after_ms(100);
     let (client, nodes) = with_limit(1, &["a"], miss);
-    let cache = &Cache::new(client).timeout(ms(10_000));
+    let cache = &Cache::new(client.share_reads(false)).timeout(ms(10_000));
     let load = async || Ok::<_, String>(Some(1));
     join_all((0..40).map(|key| async move { cache.get_or_load(&key.to_string(), load).await.unwrap() }))
         .await;

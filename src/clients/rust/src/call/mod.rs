@@ -14,6 +14,7 @@ mod hedge_budget;
 mod hook;
 mod probe;
 mod quick_calls;
+mod shared_reads;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub(crate) use self::hook::AttemptHook;
 pub use self::hook::{AttemptKind, AttemptReport, AttemptResult};
 pub(crate) use self::probe::SharedProbes;
 pub(crate) use self::quick_calls::QuickCalls;
+pub(crate) use self::shared_reads::{Served, SharedReads};
 use crate::request::Delivery;
 use crate::routing::Endpoint;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
@@ -186,5 +188,7 @@ mod endpoint_tests;
 mod lock_tests;
 #[cfg(test)]
 mod quick_call_tests;
+#[cfg(test)]
+mod shared_read_tests;
 #[cfg(test)]
 mod tests;

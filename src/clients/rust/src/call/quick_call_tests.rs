@@ -163,7 +163,8 @@ async fn other_rules_for_the_delay_still_apply() {
 
 #[tokio::test(start_paused = true)]
 async fn time_in_the_queue_neither_counts_nor_delays_the_hedge() {
-    let run = Run::with(&ClientOptions { max_connections: 1, ..ClientOptions::default() });
+    let mut run = Run::with(&ClientOptions { max_connections: 1, ..ClientOptions::default() });
+    run.client.shares_reads = false;
     run.follow(|sent| if sent.number == 10 { Reply::Silence } else { one().after_ms(15) });
     join_all((0..11).map(|_| run.call(Read))).await;
     assert!(run.nodes.timeline().ends_with("a@135 a@150 b@230"), "{}", run.nodes.timeline());

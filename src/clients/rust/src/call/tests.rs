@@ -92,6 +92,7 @@ async fn single_endpoint_is_retried_with_backoff_until_the_deadline() {
 async fn slow_cluster_gets_about_a_tenth_more_requests() {
     // Every response takes longer than the hedge delay, so only the hedge budget limits the hedges.
     let (client, nodes) = pair(one().after_ms(400), one().after_ms(400));
+    let client = client.share_reads(false);
     let caller = async || {
         for _ in 0..200 {
             client.get("k").await.unwrap();
@@ -108,7 +109,7 @@ async fn slow_cluster_gets_about_a_tenth_more_requests() {
 #[tokio::test(start_paused = true)]
 async fn hedges_that_overtake_a_stopped_node_are_free() {
     let (mut client, nodes) = pair(Reply::Silence, one());
-    client.counts_quick_calls = false;
+    (client.counts_quick_calls, client.shares_reads) = (false, false);
     for _ in 0..30 {
         let started = nodes.now_ms();
         join_all((0..50).map(|_| async { client.get("k").await.unwrap() })).await;
