@@ -3,12 +3,15 @@
 //! All attempts have the same idempotency key, so a repeat does not apply a write twice. The results of the
 //! responses are merged for each operation.
 
+use std::sync::Arc;
+
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::call::Expect;
 use crate::operation::{OperationBody, ResultStatus, bodies, check_count};
+use crate::routing::Endpoint;
 use crate::{
     ApiRequest, Client, ClientError, Consistency, Operation, OperationResult, Outcome, ProblemDetails,
     ProblemType, to_json,
@@ -85,16 +88,17 @@ impl Client {
         operations: impl IntoIterator<Item = Operation>,
     ) -> Result<Vec<Result<OperationResult, ClientError>>, ClientError> {
         let operations: Vec<_> = operations.into_iter().collect();
-        self.send_batch(&operations, Consistency::Linearizable).await
+        Ok(self.send_batch(&operations, Consistency::Linearizable).await?.0)
     }
 
-    /// Like [`Self::batch`], with the consistency level of its reads.
+    /// Like [`Self::batch`], with the consistency level of its reads. Also returns the endpoint that has sent
+    /// the final response, if there was one.
     pub(crate) async fn send_batch(
         &self,
         operations: &[Operation],
         consistency: Consistency,
-    ) -> Result<Vec<Result<OperationResult, ClientError>>, ClientError> {
-        let Some(first) = operations.first() else { return Ok(Vec::new()) };
+    ) -> Result<(Vec<Result<OperationResult, ClientError>>, Option<Arc<Endpoint>>), ClientError> {
+        let Some(first) = operations.first() else { return Ok((Vec::new(), None)) };
         let body = to_json(&BatchBody { operations: bodies(operations, &self.namespace)? })?;
         let path = format!("/v1/batch{}", consistency.query());
         let mut request = ApiRequest::new(Method::POST, path).json(&body).routing_key(&first.key);
@@ -103,11 +107,11 @@ impl Client {
 
         let mut call = self.begin(&request, Expect::Body).await?;
         let mut merged: Vec<Progress> = Vec::new();
-        loop {
+        let responder = loop {
             let (received, endpoint) = match call.next_json::<BatchResponse>().await {
                 Ok((body, response)) => (body.results, response.endpoint),
                 Err(error) if merged.is_empty() => return Err(error),
-                Err(_) => break,
+                Err(_) => break None,
             };
             let latest = match parse(operations, &received, &endpoint) {
                 Ok(latest) => latest,
@@ -127,11 +131,13 @@ impl Client {
             };
 
             let transient = merged.iter().filter_map(Progress::transient_problem);
-            let Some(problem) = transient.max_by_key(|problem| problem.retry_after_ms) else { break };
+            let Some(problem) = transient.max_by_key(|problem| problem.retry_after_ms) else {
+                break Some(call.responder());
+            };
             // The problem concerns one operation, so its outcome must not be taken for that of the whole
             // batch.
             call.retry_refused(ProblemDetails { outcome: None, ..problem.clone() });
-        }
+        };
 
         let mut results = Vec::new();
         for (operation, Progress { mut result, is_settled }) in operations.iter().zip(merged) {
@@ -140,7 +146,7 @@ impl Client {
             }
             results.push(result.or_else(|error| operation.accept_miss(error)));
         }
-        Ok(results)
+        Ok((results, responder))
     }
 }
 

@@ -2,8 +2,10 @@
 //! are sent one after another, each as a call with its own timeout.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::operation::bodies;
+use crate::routing::Endpoint;
 use crate::{
     Client, ClientError, Consistency, FetchedEntry, Operation, OperationResult, Outcome, ProblemType, Put,
     PutResult, to_json,
@@ -12,7 +14,7 @@ use crate::{
 /// The most operations that a node accepts in one batch.
 const BATCH_OPERATIONS_MAX: usize = 1000;
 /// The size of the operations in one batch. A larger operation is sent alone.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 
 type ReadResult = Result<Option<FetchedEntry>, ClientError>;
 
@@ -25,6 +27,8 @@ struct Batches<'a> {
     sizes: Vec<usize>,
     start: usize,
     bytes_max: usize,
+    /// The endpoint that has served the latest batch.
+    responder: Option<Arc<Endpoint>>,
 }
 
 impl<'a> Batches<'a> {
@@ -36,7 +40,15 @@ impl<'a> Batches<'a> {
     ) -> Result<Self, ClientError> {
         let bodies = bodies(operations, &client.namespace)?;
         let sizes = bodies.iter().map(|body| Ok(to_json(body)?.len())).collect::<Result<_, ClientError>>()?;
-        Ok(Self { client, operations, consistency, sizes, start: 0, bytes_max: BATCH_BYTES_MAX })
+        Ok(Self {
+            client,
+            operations,
+            consistency,
+            sizes,
+            start: 0,
+            bytes_max: BATCH_BYTES_MAX,
+            responder: None,
+        })
     }
 
     /// Sends the next batch and returns its results, or `None` if no operation is left. If the whole batch
@@ -46,7 +58,10 @@ impl<'a> Batches<'a> {
             let range = self.next_range();
             let results =
                 match self.client.send_batch(&self.operations[range.clone()], self.consistency).await {
-                    Ok(results) => results,
+                    Ok((results, responder)) => {
+                        self.responder = responder;
+                        results
+                    }
                     // A node with a low `--value-max`, or a proxy, accepts only smaller bodies.
                     Err(error) if range.len() > 1 && is_body_too_large(&error) => {
                         self.bytes_max = self.sizes[range].iter().sum::<usize>() / 2;
@@ -130,19 +145,20 @@ impl Client {
         Ok(entries)
     }
 
-    /// Like [`Self::get_many`], with a separate result for each key.
-    pub(crate) async fn get_each(&self, keys: &[String]) -> Vec<ReadResult> {
+    /// Like [`Self::get_many`], with a separate result for each key. Also returns the endpoint that has
+    /// served the last batch.
+    pub(crate) async fn get_each(&self, keys: &[String]) -> (Vec<ReadResult>, Option<Arc<Endpoint>>) {
         let reads: Vec<_> = keys.iter().map(Operation::get).collect();
         let mut batches = match Batches::new(self, &reads, Consistency::Linearizable) {
             Ok(batches) => batches,
-            Err(error) => return vec![Err(error); keys.len()],
+            Err(error) => return (vec![Err(error); keys.len()], None),
         };
 
         let mut all = Vec::with_capacity(keys.len());
         while let Some(results) = batches.send_next_reads().await {
             all.extend(results);
         }
-        all
+        (all, batches.responder)
     }
 
     /// Sets any number of keys in batches, and returns the results in the same order. The writes are not

@@ -1,30 +1,29 @@
 //! The client's side of a *fill lease*: the exclusive right to load one missing key from the origin, which
 //! is the application's own data source. A *fill token* identifies the lease.
 //!
-//! A read that misses acquires the lease (`look_up`). A background task renews it during the load. It ends
-//! when the loaded value is stored (a *fill*), or when it is released. The other callers in this process
-//! wait for the load through the key's *flight* (see `flights`), to which the lease reports the result.
+//! A read that misses acquires the lease (`look_up`), or a batch acquires several (`acquire_many`). A
+//! background task renews them during the load. A lease ends when the loaded value is stored (a *fill*), or
+//! when it is released. The other callers in this process wait for the load through the key's *flight* (see
+//! `flights`), to which the lease reports the result.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use serde_json::json;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
+use super::fill_requests::{self, FillAction, FillOperation};
 use super::flights::{Flight, FlightResult, Flights};
-use crate::call::{Backoff, Expect};
-use crate::entry::ReceivedEntry;
-use crate::request::Delivery;
+use crate::call::{Backoff, Served};
+use crate::routing::Endpoint;
 use crate::{
-    ApiRequest, Client, ClientError, EntryValue, FetchedEntry, Put, RENEWALS_PER_TTL, after, headers, millis,
+    ApiRequest, Client, ClientError, Consistency, EntryValue, FetchedEntry, RENEWALS_PER_TTL, after, headers,
+    millis,
 };
-
-/// How long the node may take to respond to a request for the lease, in addition to the wait that the
-/// request allows. After that, the lookup starts again.
-const FILL_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of a read that requests the fill lease.
 pub(super) enum Lookup {
@@ -68,31 +67,16 @@ pub(super) async fn look_up(
     let time_left = || deadline.saturating_duration_since(Instant::now());
     let mut backoff = Backoff::new();
     loop {
-        let read = client.request(Method::GET, key.as_bytes()).timeout(time_left());
-        let mut call = client.begin(&read, Expect::Body).await?;
-        match call.next_json::<ReceivedEntry>().await {
-            Ok((received, _)) => {
-                let entry = received.entry()?;
-                if is_fresh(&entry, times.refresh) {
-                    return Ok(Lookup::Found(Some(entry.value)));
-                }
-            }
-            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {}
-            Err(error) => return Err(error),
+        let Served { entry, responder } =
+            client.read(key.as_bytes(), Consistency::Linearizable, time_left()).await?;
+        if let Some(entry) = entry.filter(|entry| is_fresh(entry, times.refresh)) {
+            return Ok(Lookup::Found(Some(entry.value)));
         }
-        let endpoint = call.responder();
-        drop(call);
 
         let query = format!("?fill={}ms&refresh={}ms", millis(times.lease), millis(times.refresh));
         let request = ApiRequest::for_key(Method::GET, &client.namespace, key.as_bytes(), &query);
         let mut request = request.waiting(times.wait).timeout(time_left());
-
-        // A single attempt, at that node. Half of the timeout leaves time to start again at another node.
-        request.delivery = Delivery::Pinned {
-            endpoint,
-            node_timeout: client.timeout / 2,
-            response_timeout: times.wait + FILL_SILENCE_MAX,
-        };
+        request.delivery = fill_requests::pinned(client, responder, times.wait);
         let error = match request_lease(client, flights, key, times, &request).await {
             Err(error) if error.is_temporary() => error,
             result => return result,
@@ -135,125 +119,209 @@ async fn request_lease(
     };
     let Some(token) = token else { return Ok(Lookup::Found(cached)) };
 
-    flights.begin_load(key, token);
-    let grant =
-        Arc::new(Grant { client: client.clone(), flights: flights.clone(), key: key.to_owned(), token });
-    // A task of its own renews the lease, so that a loader which blocks its task does not lose it.
-    let renewal = tokio::spawn(grant.clone().keep(times)).abort_handle();
-    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached))
+    let set = LeaseSet::begin(client, flights, BTreeMap::from([(key.to_owned(), token)]), times);
+    Ok(Lookup::Granted(FillLease { set, key: key.to_owned(), token }, cached))
 }
 
-/// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the
-/// others.
+/// Requests the leases of several keys, at a node that has just responded. Each key comes with the value that
+/// its load would refresh. Returns the keys whose lease was granted or whose absence is cached, and
+/// separately the others, which need [`look_up`].
+pub(super) async fn acquire_many(
+    client: &Client,
+    flights: &Arc<Flights>,
+    endpoint: Arc<Endpoint>,
+    wanted: Vec<(String, Option<EntryValue>)>,
+    times: Times,
+) -> (Vec<(String, Lookup)>, Vec<String>) {
+    let (keys, cached): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
+    let results = fill_requests::acquire(client, endpoint, &keys, times.lease, times.refresh).await;
+
+    let tokens = keys.iter().zip(&results).filter_map(|(key, result)| Some((key.clone(), result.fill?)));
+    let set = LeaseSet::begin(client, flights, tokens.collect(), times);
+
+    let (mut lookups, mut others) = (Vec::new(), Vec::new());
+    for ((key, cached), result) in keys.into_iter().zip(cached).zip(results) {
+        match result.fill {
+            Some(token) => {
+                let lease = FillLease { set: set.clone(), key: key.clone(), token };
+                lookups.push((key, Lookup::Granted(lease, cached)));
+            }
+            None if result.lease == "absent" => lookups.push((key, Lookup::Found(None))),
+            None => others.push(key),
+        }
+    }
+    (lookups, others)
+}
+
+/// A fill lease that is being renewed.
 pub(super) struct FillLease {
-    grant: Arc<Grant>,
-    renewal: AbortHandle,
-    /// Whether the lease needs no release when it is dropped.
-    has_ended: bool,
-}
-
-/// What a `FillLease` shares with its background tasks.
-struct Grant {
-    client: Client,
-    flights: Arc<Flights>,
+    set: Arc<LeaseSet>,
     key: String,
     token: u64,
 }
 
+/// The leases that one request has acquired. Dropping the last of them releases those that have not ended, so
+/// a cancelled caller does not delay the others.
+struct LeaseSet {
+    grants: Arc<Grants>,
+    renewal: AbortHandle,
+}
+
+/// What a `LeaseSet` shares with its background task.
+struct Grants {
+    client: Client,
+    flights: Arc<Flights>,
+    /// The fill tokens of the leases that have not ended, by key.
+    open: Mutex<BTreeMap<String, u64>>,
+}
+
+/// The end of a lease whose load has succeeded.
+pub(super) struct Fill {
+    pub(super) lease: FillLease,
+    /// A `Release` stores nothing.
+    pub(super) action: FillAction,
+    /// What the waiting callers get if the cluster accepts the fill.
+    pub(super) value: Option<Bytes>,
+}
+
+/// Stores loaded values and absences. If a lease was revoked or the cache is full or unavailable, its value
+/// may not be stored, but that is not an error.
+pub(super) async fn fill_all(client: &Client, fills: Vec<Fill>) -> Result<(), ClientError> {
+    let (mut operations, mut pending, mut unfilled) = (Vec::new(), Vec::new(), Vec::new());
+    for Fill { lease, action, value } in fills {
+        if matches!(action, FillAction::Release) {
+            unfilled.push(lease);
+        } else {
+            operations.push(lease.operation(action));
+            pending.push((lease.take_flight(), lease, value));
+        }
+    }
+
+    let mut failure = None;
+    for ((flight, lease, value), stored) in
+        pending.into_iter().zip(fill_requests::send(client, &operations).await)
+    {
+        match stored {
+            Ok(()) => {
+                lease.mark_ended();
+                if let Some(flight) = flight {
+                    flight.end(FlightResult::Filled(value));
+                }
+            }
+            // The lease is gone, for example because the key was invalidated, or because another attempt of
+            // this request has stored the value.
+            Err(error) if error.is_version_mismatch() => lease.mark_ended(),
+            Err(error) if error.is_unavailable() => {}
+            Err(error) => {
+                failure.get_or_insert(error);
+                unfilled.push(lease);
+            }
+        }
+    }
+
+    release_all(client, unfilled).await;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Reports a failed load to the callers that wait for it, and releases its leases.
+pub(super) async fn fail_all(client: &Client, leases: Vec<FillLease>, message: &str) {
+    for flight in leases.iter().filter_map(FillLease::take_flight) {
+        flight.end(FlightResult::Failed(message.to_owned()));
+    }
+    release_all(client, leases).await;
+}
+
+async fn release_all(client: &Client, leases: Vec<FillLease>) {
+    let releases: Vec<_> = leases.iter().map(|lease| lease.operation(FillAction::Release)).collect();
+
+    // If a release fails, the other callers wait until its lease expires.
+    fill_requests::send(client, &releases).await;
+    for lease in leases {
+        lease.take_flight();
+        lease.mark_ended();
+    }
+}
+
 impl FillLease {
-    /// Stores a loaded value. If the lease was revoked or the cache is full or unavailable, the value may
-    /// not be stored, but that is not an error.
-    pub(super) async fn fill(self, value: Bytes, put: &Put) -> Result<(), ClientError> {
-        self.store(&put.body()?, Some(value)).await
-    }
-
-    /// Like [`Self::fill`], for a key that is absent at the origin. A TTL of zero only releases the lease.
-    pub(super) async fn fill_absent(self, ttl: Duration, tags: &[String]) -> Result<(), ClientError> {
-        if ttl.is_zero() {
-            self.release().await;
-            return Ok(());
-        }
-        self.store(&json!({ "absent": true, "ttl_ms": millis(ttl), "tags": tags }).to_string(), None).await
-    }
-
-    /// Reports a failed load to the callers that wait for it, and releases the lease.
-    pub(super) async fn fail(self, message: String) {
-        if let Some(flight) = self.grant.take_flight() {
-            flight.end(FlightResult::Failed(message));
-        }
-        self.release().await;
-    }
-
-    async fn store(mut self, body: &str, value: Option<Bytes>) -> Result<(), ClientError> {
-        let flight = self.grant.take_flight();
-        let stored = self.grant.client.call(&self.grant.request(Method::PUT).json(&body)).await;
-
-        // A version mismatch means that the lease is gone, for example because the key was invalidated, or
-        // because another attempt of this request has stored the value.
-        self.has_ended = stored.as_ref().err().is_none_or(ClientError::is_version_mismatch);
-        match (stored, flight) {
-            (Ok(_), Some(flight)) => flight.end(FlightResult::Filled(value)),
-            (Err(error), _) if !self.has_ended && !error.is_unavailable() => {
-                self.release().await;
-                return Err(error);
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    async fn release(mut self) {
-        self.grant.release().await;
-        self.has_ended = true;
-    }
-}
-
-impl Drop for FillLease {
-    fn drop(&mut self) {
-        self.renewal.abort();
-
-        // Dropping the flight without a result makes the waiting callers read the key again.
-        self.grant.take_flight();
-        if !self.has_ended {
-            let grant = self.grant.clone();
-            self.grant.client.shared.releases.spawn(async move { grant.release().await });
-        }
-    }
-}
-
-impl Grant {
-    /// Renews the lease until it is revoked or the load has taken too long. The waiting callers then read
-    /// again.
-    async fn keep(self: Arc<Self>, times: Times) {
-        let renewal = self
-            .request(Method::PATCH)
-            .unqueued()
-            .json(&json!({ "op": "touch", "ttl_ms": millis(times.lease) }));
-        let until = after(times.load_max);
-        let mut sent = Instant::now();
-        loop {
-            sleep_until(sent + times.lease / RENEWALS_PER_TTL).await;
-            sent = Instant::now();
-            if sent >= until || self.client.call(&renewal).await.is_err_and(|error| !error.is_unavailable()) {
-                break;
-            }
-        }
-        self.take_flight();
-    }
-
-    async fn release(&self) {
-        // If this fails, the other callers wait until the lease expires.
-        let _ = self.client.call(&self.request(Method::DELETE).unqueued()).await;
+    fn operation(&self, action: FillAction) -> FillOperation {
+        FillOperation { key: self.key.clone(), token: self.token, action }
     }
 
     fn take_flight(&self) -> Option<Flight> {
-        self.flights.take(&self.key, self.token)
+        self.set.grants.flights.take(&self.key, self.token)
     }
 
-    /// Returns a request with the fill token. The cluster rejects such a request once the lease has ended,
-    /// so it may be sent to several nodes without an idempotency key.
-    fn request(&self, method: Method) -> ApiRequest {
-        let request = ApiRequest::for_key(method, &self.client.namespace, self.key.as_bytes(), "");
-        request.header(headers::FILL, self.token.to_string()).hedged()
+    fn mark_ended(&self) {
+        self.set.grants.open.lock().remove(&self.key);
+    }
+}
+
+impl LeaseSet {
+    fn begin(
+        client: &Client,
+        flights: &Arc<Flights>,
+        tokens: BTreeMap<String, u64>,
+        times: Times,
+    ) -> Arc<Self> {
+        for (key, token) in &tokens {
+            flights.begin_load(key, *token);
+        }
+        let grants =
+            Arc::new(Grants { client: client.clone(), flights: flights.clone(), open: tokens.into() });
+
+        // A task of its own renews the leases, so that a loader which blocks its task does not lose them.
+        let renewal = tokio::spawn(grants.clone().keep(times)).abort_handle();
+        Arc::new(Self { grants, renewal })
+    }
+}
+
+impl Drop for LeaseSet {
+    fn drop(&mut self) {
+        self.renewal.abort();
+
+        let releases = self.grants.operations(|| FillAction::Release);
+        if !releases.is_empty() {
+            releases.iter().for_each(|release| self.grants.drop_flight(release));
+            let client = self.grants.client.clone();
+            let release = async move { drop(fill_requests::send(&client, &releases).await) };
+            self.grants.client.shared.releases.spawn(release);
+        }
+    }
+}
+
+impl Grants {
+    /// Renews each lease until it is revoked or the load has taken too long. The waiting callers then read
+    /// again.
+    async fn keep(self: Arc<Self>, times: Times) {
+        let mut renewals = self.operations(|| FillAction::Renew(times.lease));
+        let until = after(times.load_max);
+        let mut sent = Instant::now();
+        while !renewals.is_empty() {
+            sleep_until(sent + times.lease / RENEWALS_PER_TTL).await;
+            sent = Instant::now();
+            if sent >= until {
+                break;
+            }
+
+            let results = fill_requests::send(&self.client, &renewals).await;
+            for (renewal, result) in std::mem::take(&mut renewals).into_iter().zip(results) {
+                match result {
+                    Err(error) if !error.is_unavailable() => self.drop_flight(&renewal),
+                    _ => renewals.push(renewal),
+                }
+            }
+        }
+        renewals.iter().for_each(|renewal| self.drop_flight(renewal));
+    }
+
+    /// Returns an operation for each lease that has not ended.
+    fn operations(&self, action: impl Fn() -> FillAction) -> Vec<FillOperation> {
+        let open = self.open.lock();
+        open.iter().map(|(key, &token)| FillOperation { key: key.clone(), token, action: action() }).collect()
+    }
+
+    /// Ends a flight without a result, which makes the waiting callers read the key again.
+    fn drop_flight(&self, of: &FillOperation) {
+        self.flights.take(&of.key, of.token);
     }
 }

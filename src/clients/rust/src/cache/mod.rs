@@ -7,6 +7,7 @@
 
 mod circuit_breaker;
 mod fill_lease;
+mod fill_requests;
 mod flights;
 mod serializer;
 
@@ -20,7 +21,8 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
 use self::circuit_breaker::CircuitBreaker;
-use self::fill_lease::{FillLease, Lookup};
+use self::fill_lease::{Fill, FillLease, Lookup};
+use self::fill_requests::FillAction;
 use self::flights::{FlightResult, Flights, Role};
 pub use self::serializer::{Json, Serializer, SerializerError};
 use crate::{Client, ClientError, EntryValue, NODE_WAIT_MAX, Put, after};
@@ -283,7 +285,7 @@ impl<S> Cache<S> {
             let keys: Vec<_> = std::iter::from_fn(|| unread.pop_first())
                 .take(BATCH_KEYS_MAX - usize::from(awaited.is_some()))
                 .collect();
-            let (mut lookups, others) = self.read_hits(keys).await;
+            let (mut lookups, others) = self.look_up_in_batches(keys).await;
             let reads = stream::iter(others).map(read);
             lookups.extend(reads.buffer_unordered(BATCH_REQUESTS_MAX).collect::<Vec<_>>().await);
 
@@ -391,35 +393,42 @@ impl<S> Cache<S> {
                     loads.iter().map(|load| Some((load.key.clone(), load.cached.clone()?))).collect();
                 let message =
                     if let LoadError::Load(cause) = &error { cause.to_string() } else { error.to_string() };
-                let leases =
-                    stream::iter(loads.into_iter().filter_map(|load| load.lease).collect::<Vec<_>>());
-                leases.for_each_concurrent(BATCH_REQUESTS_MAX, |lease| lease.fail(message.clone())).await;
+                let leases = loads.into_iter().filter_map(|load| load.lease).collect();
+                fill_lease::fail_all(&self.client, leases, &message).await;
                 return cached.ok_or(error);
             }
         };
+
         let mut values = BTreeMap::new();
         let mut fills = Vec::new();
         for Load { key, lease, .. } in loads {
             let value = loaded.remove(&key);
-            fills.extend(lease.map(|lease| self.fill::<T>(lease, key.clone(), value.clone())));
+            if let Some(lease) = lease {
+                fills.push(Fill {
+                    lease,
+                    action: self.fill_action::<T>(&key, value.clone()),
+                    value: value.clone(),
+                });
+            }
             values.extend(value.map(|value| (key, value)));
         }
-        let filled: Vec<_> = stream::iter(fills).buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
-        filled.into_iter().collect::<Result<(), _>>().map_err(LoadError::Client)?;
+        fill_lease::fill_all(&self.client, fills).await.map_err(LoadError::Client)?;
         Ok(values)
     }
 
-    async fn fill<T>(&self, lease: FillLease, key: String, value: Option<Bytes>) -> Result<(), ClientError>
+    fn fill_action<T>(&self, key: &str, value: Option<Bytes>) -> FillAction
     where
         S: Serializer<T>,
     {
         let Options { ttl, absent_ttl, tags, .. } = &self.options;
-        let tags = tags.as_ref().map(|tags| tags.0(&key)).unwrap_or_default();
+        let tags = tags.as_ref().map(|tags| tags.0(key)).unwrap_or_default();
         let Some(value) = value else {
-            return lease.fill_absent(absent_ttl.or(*ttl).unwrap_or(ABSENT_TTL), &tags).await;
+            let ttl = absent_ttl.or(*ttl).unwrap_or(ABSENT_TTL);
+            return if ttl.is_zero() { FillAction::Release } else { FillAction::Absent { ttl, tags } };
         };
-        let put = Put::new(EntryValue::from_serialized(value.clone(), self.serializer.is_json())).tags(tags);
-        lease.fill(value, &if let Some(ttl) = ttl { put.expires_in(*ttl) } else { put }).await
+
+        let put = Put::new(EntryValue::from_serialized(value, self.serializer.is_json())).tags(tags);
+        FillAction::Set(Box::new(if let Some(ttl) = ttl { put.expires_in(*ttl) } else { put }))
     }
 
     /// Waits for another caller's load of a key. The result is never [`Lookup::Busy`]. The first caller in
@@ -458,9 +467,9 @@ impl<S> Cache<S> {
         Err(LoadError::WaitTimeout { key: key.to_owned(), wait: self.options.wait })
     }
 
-    /// Reads keys in batches. Returns the hits and the failures, and separately the keys that need a lookup
-    /// of their own, because they are missing or due for a refresh.
-    async fn read_hits(
+    /// Reads keys in batches, and requests the leases of those that are missing or due for a refresh. Returns
+    /// the results, and separately the keys that need a lookup of their own.
+    async fn look_up_in_batches(
         &self,
         keys: Vec<String>,
     ) -> (Vec<(String, Result<Lookup, ClientError>)>, Vec<String>) {
@@ -469,29 +478,40 @@ impl<S> Cache<S> {
             return (Vec::new(), keys);
         }
 
-        let results = self.client.get_each(&keys).await;
-        let (mut lookups, mut others) = (Vec::new(), Vec::new());
+        let (results, responder) = self.client.get_each(&keys).await;
+        let (mut lookups, mut wanted) = (Vec::new(), Vec::new());
         for (key, result) in keys.into_iter().zip(results) {
             self.breaker.record(&result);
             match result {
                 Ok(Some(entry)) if fill_lease::is_fresh(&entry, self.options.refresh) => {
                     lookups.push((key, Ok(Lookup::Found(Some(entry.value)))));
                 }
-                Ok(_) => others.push(key),
+                Ok(entry) => wanted.push((key, entry.map(|entry| entry.value))),
                 Err(error) => lookups.push((key, Err(error))),
             }
         }
+
+        let Some(responder) = responder.filter(|_| !wanted.is_empty()) else {
+            return (lookups, wanted.into_iter().map(|(key, _)| key).collect());
+        };
+        let times = self.times(Duration::ZERO);
+        let (acquired, others) =
+            fill_lease::acquire_many(&self.client, &self.flights, responder, wanted, times).await;
+        lookups.extend(acquired.into_iter().map(|(key, lookup)| (key, Ok(lookup))));
         (lookups, others)
     }
 
     async fn look_up(&self, key: &str, wait: Duration) -> Result<Lookup, ClientError> {
-        let Options { lease, load_max, refresh, fail_open, .. } = self.options;
-        if fail_open && self.breaker.is_open(&self.client) {
+        if self.options.fail_open && self.breaker.is_open(&self.client) {
             return Ok(Lookup::Bypassed);
         }
-        let times = fill_lease::Times { lease, load_max, refresh, wait };
-        let lookup = fill_lease::look_up(&self.client, &self.flights, key, times).await;
+        let lookup = fill_lease::look_up(&self.client, &self.flights, key, self.times(wait)).await;
         self.breaker.record(&lookup);
         lookup
+    }
+
+    fn times(&self, wait: Duration) -> fill_lease::Times {
+        let Options { lease, load_max, refresh, .. } = self.options;
+        fill_lease::Times { lease, load_max, refresh, wait }
     }
 }

@@ -111,26 +111,6 @@ async fn many_writes_are_not_applied_only_if_none_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cache_reads_hits_in_a_batch_and_looks_up_only_the_other_keys() {
-    let (client, nodes) = FakeNodes::start(&["a"], |sent| match sent.method {
-        Method::POST => results(sent, |_, key| match key {
-            "1" => problem(404, "miss"),
-            "2" => json!({ "status": 200, "value": "old", "version": 1, "expires_in_ms": 500 }),
-            _ => success(key),
-        }),
-        Method::GET => refuse(404, "miss", "not_applied").with("x-quorate-fill", 7),
-        _ => respond(200, r#"{"version":1,"created":true}"#),
-    });
-    let load = async |missing: Vec<String>| {
-        assert_eq!(missing.len(), 2);
-        Ok::<_, String>(missing.into_iter().map(|key| (key, "new".to_owned())).collect())
-    };
-    let found = Cache::new(client).refresh(SECOND).get_or_load_many(keys(4), load).await.unwrap();
-    assert_eq!(found.into_values().collect::<Vec<String>>(), ["0", "new", "new", "3"]);
-    assert_eq!(nodes.requests().len(), 1 + 2 * 3);
-}
-
-#[tokio::test(start_paused = true)]
 async fn cache_that_fails_open_waits_for_one_timeout() {
     let (client, nodes) = FakeNodes::start(&["a"], |_| Reply::Silence);
     let load = async |keys: Vec<String>| Ok::<_, String>(keys.into_iter().zip(0..).collect());

@@ -185,6 +185,8 @@ mod application_tests;
 #[cfg(test)]
 mod endpoint_tests;
 #[cfg(test)]
+mod load_tests;
+#[cfg(test)]
 mod lock_tests;
 #[cfg(test)]
 mod quick_call_tests;
