@@ -95,14 +95,14 @@ export class FillBatches implements LeaseRequests {
 
   async #send(steps: Step[], options: Pick<Message, "isExempt">): Promise<void> {
     // A repeated fill finds that its lease has ended, so each step keeps its first result that is not transient.
-    const results = new Array<Result | undefined>(steps.length);
+    const results: Result[] = [];
     const examine = (response: Result) => {
       if (!isSuccess(response)) return undefined;
       const latest = resultsOf(response, steps.length);
       if (!latest) return [];
 
       for (const [index, result] of latest.entries()) if (!isFinal(results[index])) results[index] = result;
-      const failures = results.filter((result) => !isFinal(result)) as Result[];
+      const failures = results.filter((result) => !isFinal(result));
       return failures.length === 0 || failures;
     };
 
@@ -115,7 +115,7 @@ export class FillBatches implements LeaseRequests {
       failure = error;
     }
 
-    if (refusal?.status === 413 && steps.length > 1 && !results[0]) {
+    if (refusal?.status === 413 && steps.length > 1 && results.length === 0) {
       for (const half of halves(steps)) void this.#send(half, options);
       return;
     }
