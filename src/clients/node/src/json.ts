@@ -19,11 +19,19 @@ export function parseJson(text: string): unknown {
 /** Searches without recursion, because `JSON.parse` accepts values that are nested deeper than the call stack. */
 function hasLargeNumber(root: unknown): boolean {
   const pending: object[] = [[root]];
+  const visit = (value: unknown) => {
+    if (typeof value === "object" && value !== null) pending.push(value);
+    return isLargeNumber(value);
+  };
 
   for (let parent = pending.pop(); parent; parent = pending.pop()) {
-    for (const value of Array.isArray(parent) ? parent : Object.values(parent)) {
-      if (isLargeNumber(value)) return true;
-      if (typeof value === "object" && value !== null) pending.push(value);
+    if (Array.isArray(parent)) {
+      if (parent.some(visit)) return true;
+      continue;
+    }
+    // Unlike `Object.values`, this allocates nothing. The check skips what was added to the prototype.
+    for (const name in parent) {
+      if (Object.prototype.hasOwnProperty.call(parent, name) && visit(parent[name as keyof object])) return true;
     }
   }
   return false;

@@ -18,7 +18,7 @@ import { inBatches } from "./many.js";
 import type { ReadReply, Reads } from "./reads.js";
 import { type Body, isSuccess, problemError, problemType } from "./response.js";
 import type { Operation, OperationResult } from "./types.js";
-import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
+import { checkedKey, keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 
 const INSUFFICIENT_STORAGE = 507;
 
@@ -173,7 +173,7 @@ export class HttpBackend implements Backend {
       // The signal does not cancel this request, because a lease in a lost response could not be released.
       const waitMs = wait ? until(wait.deadline, WAIT_SLICE_MS) : 0;
       const query = { fill: `${leaseMs}ms`, refresh: refreshMs > 0 ? `${refreshMs}ms` : undefined };
-      const message = { ...this.dispatcher.forKey("GET", keyBytes(key)), expects: "version" };
+      const message = { ...this.dispatcher.forKey("GET", checkedKey(key)), expects: "version" };
       const request = { ...message, query, waitMs, timeoutShare: UNHEDGED_TIMEOUT_SHARE };
       const extended = { ...limits, deadline: limits.deadline + waitMs };
       const { endpoint } = first.response;
@@ -194,7 +194,7 @@ export class HttpBackend implements Backend {
 
   /** Returns false if the fill token is no longer valid, which another attempt of this call may have caused. */
   async #sendWithToken(method: Request["method"], key: string, token: string, body?: Body): Promise<boolean> {
-    const message = { ...this.dispatcher.forKey(method, keyBytes(key), { "X-Quorate-Fill": token }), body };
+    const message = { ...this.dispatcher.forKey(method, checkedKey(key), { "X-Quorate-Fill": token }), body };
     // A renewal or a release that waited in the queue could come too late. The fill itself is an ordinary write.
     message.isExempt = method !== "PUT";
 

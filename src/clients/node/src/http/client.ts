@@ -20,7 +20,7 @@ import type { CallOptions, ClientLock, ClientOptions, DeleteOptions, Entry, Incr
 import type { Operation, OperationResults, ScanOptions, SetOptions, SwapOptions, Transaction } from "./types.js";
 import type { ReadOptions, TransactionResult, Value, ValueOptions } from "./types.js";
 import type { Voters, Watch, WatchOptions, WriteOptions, WriteResult } from "./types.js";
-import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
+import { checkedKey, entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
 import { ResumingWatch } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key", "maxConnections"];
@@ -72,9 +72,9 @@ export class Client extends LoadingCache {
    * Reads a key. Returns null if it is missing. `T` is the type that the caller knows the value has. Concurrent reads
    * share a request, and each keeps its own result, deadline and signal.
    */
-  async get<T = Value>(key: Key, options: ReadOptions = {}): Promise<Entry<T> | null> {
+  async get<T = Value>(key: Key, options?: ReadOptions): Promise<Entry<T> | null> {
     const limits = this.#dispatcher.limits(options, ["consistency"]);
-    const reply = await this.#reads.get(key, readQuery(options).consistency, limits);
+    const reply = await this.#reads.get(key, options && readQuery(options).consistency, limits);
     return problemType(reply.response) === "miss" ? null : (entryOf(bodyOf(reply)) as Entry<T>);
   }
 
@@ -309,19 +309,21 @@ export class Client extends LoadingCache {
     const keepsTtlByDefault = options.lock !== undefined && options.ttlMs === undefined;
     if (flag("keepTtl", options.keepTtl ?? keepsTtlByDefault)) body.keep_ttl = true;
 
-    const message = this.#dispatcher.forKey("PUT", keyBytes(key), { ...conditionHeaders(options), ...fence });
-    return writeResultOf(bodyOf(await this.#dispatcher.write({ ...message, body, expects: "version" }, limits)));
+    const message = this.#dispatcher.forKey("PUT", checkedKey(key), { ...conditionHeaders(options), ...fence });
+    message.body = body;
+    message.expects = "version";
+    return writeResultOf(bodyOf(await this.#dispatcher.write(message, limits)));
   }
 
   async #delete(key: Key, options: DeleteOptions, fence: Headers): Promise<boolean> {
     const limits = this.#dispatcher.limits(options, ["ifVersion", "lock"]);
-    const message = this.#dispatcher.forKey("DELETE", keyBytes(key), { ...conditionHeaders(options), ...fence });
+    const message = this.#dispatcher.forKey("DELETE", checkedKey(key), { ...conditionHeaders(options), ...fence });
     return bodyOf(await this.#dispatcher.write({ ...message, expects: "deleted" }, limits)).deleted;
   }
 
   async #touch(key: Key, ttlMs: number, options: WriteOptions | undefined, fence: Headers): Promise<boolean> {
     const body = touchFields(ttlMs);
-    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key), fence), body, expects: "version" };
+    const message = { ...this.#dispatcher.forKey("PATCH", checkedKey(key), fence), body, expects: "version" };
     try {
       bodyOf(await this.#dispatcher.write(message, this.#dispatcher.limits(options, ["lock"])));
       return true;
@@ -333,7 +335,7 @@ export class Client extends LoadingCache {
 
   async #increment(key: Key, options: IncrementOptions, fence: Headers): Promise<bigint> {
     const limits = this.#dispatcher.limits(options, ["by", "ttlMs", "lock"]);
-    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key), fence), body: incrementFields(options) };
+    const message = { ...this.#dispatcher.forKey("PATCH", checkedKey(key), fence), body: incrementFields(options) };
     return BigInt(bodyOf(await this.#dispatcher.write({ ...message, expects: "value" }, limits)).value);
   }
 

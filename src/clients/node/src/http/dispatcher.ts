@@ -1,4 +1,3 @@
-import { randomBytes } from "node:crypto";
 import { AbortError, ignore, QuorateError } from "../errors.js";
 import { stringifyJson } from "../json.js";
 import { abortSignal, callable, flag, integer, record, text } from "../options.js";
@@ -9,6 +8,7 @@ import { ClusterClock } from "./clock.js";
 import { Connections, type Request } from "./connections.js";
 import { Discovery } from "./discovery.js";
 import type { Endpoint } from "./endpoint.js";
+import { idempotencyKey } from "./idempotency.js";
 import { SharedProbe } from "./probe.js";
 import { QuickCalls } from "./quick-calls.js";
 import { type Body, isSuccess, problemError, type Response, type Result } from "./response.js";
@@ -106,8 +106,9 @@ export class Dispatcher {
    * Validates a call's options, and computes its deadline from now. `known` are the names that `options` may have
    * besides those of every call.
    */
-  limits(options: CallOptions = {}, known: string[] = [], defaultTimeoutMs = this.#timeoutMs): Limits {
-    const { signal, timeoutMs = defaultTimeoutMs } = record(options, known.concat(CALL_OPTIONS));
+  limits(options?: CallOptions, known: string[] = [], defaultTimeoutMs = this.#timeoutMs): Limits {
+    if (options !== undefined) record(options, known.concat(CALL_OPTIONS));
+    const { signal, timeoutMs = defaultTimeoutMs } = options ?? {};
     const deadline = performance.now() + integer("timeoutMs", timeoutMs, 1);
     return { deadline, timeoutMs, signal: abortSignal(signal) };
   }
@@ -118,7 +119,7 @@ export class Dispatcher {
   }
 
   /** Returns a request for one key. */
-  forKey(method: Request["method"], key: Buffer, extraHeaders?: Record<string, string>): Message {
+  forKey(method: Request["method"], key: string | Buffer, extraHeaders?: Record<string, string>): Message {
     const { segment, headers } = keyLocation(key);
     return { method, key, path: `${this.path("kv")}/${segment}`, headers: { ...headers, ...extraHeaders } };
   }
@@ -161,7 +162,7 @@ export class Dispatcher {
 
     plan.request.headers = {
       ...plan.request.headers,
-      "Idempotency-Key": randomBytes(16).toString("hex"),
+      "Idempotency-Key": idempotencyKey(),
       "X-Quorate-Valid-Until-Ms": `${clusterDeadline + VALIDITY_MARGIN_MS}`,
     };
     return execute(this.#shared, plan);

@@ -12,7 +12,7 @@ import { type Body, isSuccess, problemType, type Result } from "./response.js";
 import type { Service } from "./service.js";
 import { requestToken } from "./token.js";
 import type { Key, ReadOptions } from "./types.js";
-import { checkedKey, keyBytes, keyJson } from "./values.js";
+import { checkedKey, keyJson } from "./values.js";
 
 const SHARED_READS_MAX = 128;
 /** How long reads go alone after a 400, with which an older node refuses `shared=true`. */
@@ -103,7 +103,7 @@ export class Reads {
   }
 
   #sendAlone(read: Read, limits: Limits): void {
-    const message = this.dispatcher.forKey("GET", keyBytes(read.key));
+    const message = this.dispatcher.forKey("GET", read.key);
     message.query = { consistency: read.consistency };
     message.expects = "version";
     message.token = read.token;

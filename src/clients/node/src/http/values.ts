@@ -8,6 +8,8 @@ import type { Entry, Key, Value } from "./types.js";
 
 /** 1 to 1,024 printable ASCII characters other than `/`, except the names `.` and `..`. */
 const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
+/** ASCII text that percent-encoding leaves unchanged. */
+const UNRESERVED = /^(?!\.\.?$)[\w.~-]*$/;
 
 /** Returns a string as it is, and a copy of bytes, which the application may change while the call is in flight. */
 export function checkedKey(key: Key, name = "key"): string | Buffer {
@@ -32,6 +34,8 @@ export function prefixText(prefix: Key): string {
 
 /** Encodes a segment of a path, or a value in a query. */
 export function percentEncode(text: Key): string {
+  if (typeof text === "string" && UNRESERVED.test(text)) return text;
+
   const bytes = Buffer.from(text).toString("latin1");
   const escape = (byte: string) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
   // The dots of `.` and `..` are escaped too, because those segments have a meaning in a path.
@@ -39,9 +43,12 @@ export function percentEncode(text: Key): string {
 }
 
 /** Proxies normalise paths, so only a key that survives that is in the path. Any other is in a header. */
-export function keyLocation(key: Buffer): { segment: string; headers: Record<string, string> } {
-  if (PATH_KEY.test(key.toString("latin1"))) return { segment: percentEncode(key), headers: {} };
-  return { segment: "", headers: { "X-Quorate-Key": key.toString("base64") } };
+export function keyLocation(key: string | Buffer): { segment: string; headers: Record<string, string> } {
+  const text = typeof key === "string" ? key : key.toString("latin1");
+  if (!PATH_KEY.test(text)) return { segment: "", headers: { "X-Quorate-Key": Buffer.from(key).toString("base64") } };
+
+  // The built-in function is faster than `percentEncode`, but leaves five reserved characters unchanged.
+  return { segment: /[!'()*]/.test(text) ? percentEncode(text) : encodeURIComponent(text), headers: {} };
 }
 
 export function keyFields(key: Key): Body {
