@@ -2,10 +2,14 @@
 
 import assert from "node:assert/strict";
 import { createHash, randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { createRequire } from "node:module";
 import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { createCache } from "cache-manager";
+import express from "express";
+import session from "express-session";
 import Keyv from "keyv";
 import { CacheUnavailable, Client } from "quorate";
 import { SessionStore } from "quorate/express-session";
@@ -222,6 +226,62 @@ describe("SessionStore", () => {
     assert.equal(session.user, "ann");
     await store.set("id", session);
     assert.equal(await hoursLeft(prefix), 5);
+  });
+
+  /** Stores a session that has `leftMs` left. */
+  async function storeAged(prefix, data, leftMs) {
+    await storeAt(prefix).set("id", data);
+    const [key] = await keysWith(prefix);
+    await client.touch(key, leftMs);
+  }
+
+  const rolling = (hours) => ({ user: "ann", cookie: { ...lasting(hours).cookie, originalMaxAge: hours * HOUR_MS } });
+
+  test("loading renews only a rolling session that has under a minute left", async () => {
+    const renewed = [[rolling(2), 59_000, 2], [{ cookie: {} }, 59_000, 24]];
+    for (const [stored, leftMs, hours] of [...renewed, [rolling(2), 120_000, 0], [lasting(2), 59_000, 0]]) {
+      const prefix = unique();
+      await storeAged(prefix, stored, leftMs);
+      const loaded = await storeAt(prefix).load("id");
+      assert.equal(await hoursLeft(prefix), hours);
+
+      // A save in the middle of the request keeps the renewal.
+      await storeAt(prefix).set("id", loaded);
+      assert.equal(await hoursLeft(prefix), hours);
+    }
+  });
+
+  test("a logout between the read and the renewal is not undone", async (t) => {
+    const prefix = unique();
+    await storeAged(prefix, rolling(1), 59_000);
+
+    const touch = client.touch.bind(client);
+    t.mock.method(client, "touch", (key, ttlMs) => client.delete(key).then(() => touch(key, ttlMs)));
+    assert.equal(await storeAt(prefix).get("id"), null);
+    assert.deepEqual(await keysWith(prefix), []);
+  });
+
+  test("a rolling session survives a request that ends after its old expiry time", async (t) => {
+    const [prefix, twin] = [unique(), unique()];
+    const store = new SessionStore(client, { prefix });
+    const options = { resave: false, saveUninitialized: false, rolling: true, cookie: { maxAge: HOUR_MS } };
+    const app = express().use(session({ store, secret: "s", ...options }), async (request, response) => {
+      while (await client.get(twin)) await sleep(20);
+      response.json((request.session.count = (request.session.count ?? 0) + 1));
+    });
+    const server = app.listen(0, "127.0.0.1");
+    t.after(() => server.close());
+    await once(server, "listening");
+
+    const url = `http://127.0.0.1:${server.address().port}`;
+    const login = await fetch(url);
+    assert.equal(await login.json(), 1);
+    const headers = { cookie: login.headers.get("set-cookie").split(";")[0] };
+
+    // The next request lasts until the twin has expired, which is just after the session's old expiry time.
+    await client.touch((await keysWith(prefix))[0], 2000);
+    await client.set(twin, 1, { ttlMs: 2000 });
+    for (const count of [2, 3]) assert.equal(await (await fetch(url, { headers })).json(), count);
   });
 
   for (const end of ["destroy", "clear"]) {

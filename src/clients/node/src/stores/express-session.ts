@@ -11,6 +11,8 @@ import { integer, record } from "../options.js";
 import { checkedClient, checkedPrefix, roundedTtlMs } from "./settings.js";
 
 const DEFAULT_TTL_MS = 24 * 3_600_000;
+/** A request is expected to end within this time. */
+const RENEWAL_MS = 60_000;
 
 /** The mark is a symbol, because JSON leaves it out, while a copy such as `{ ...session }` keeps it. */
 const MARK = Symbol("quorate");
@@ -52,6 +54,7 @@ export class SessionStore extends Store {
     this.#ttlMs = integer("ttlMs", ttlMs, 1, Number.MAX_SAFE_INTEGER);
   }
 
+  /** Restarts the TTL of a session that has under a minute left, so that it outlasts the request. */
   get(id: string, callback: Callback<SessionData | null>): void {
     report(this.#get(id), callback);
   }
@@ -88,10 +91,19 @@ export class SessionStore extends Store {
     const session = JSON.parse(entry.value);
     session[MARK] = { key, wasStored: true };
 
-    // A touch changes only the key's TTL. A save with the stored expiry time would take that extension back.
-    if (session.cookie?.expires && entry.expiresInMs !== null) {
-      session.cookie.expires = new Date(Date.now() + entry.expiresInMs).toISOString();
+    let leftMs = entry.expiresInMs;
+    if (leftMs === null) return session;
+
+    // express-session restarts the TTL only when the request ends. By then the key could have expired, which no save
+    // can distinguish from a logout.
+    const fullTtlMs = this.#fullTtlMsOf(session);
+    if (leftMs < Math.min(RENEWAL_MS, fullTtlMs)) {
+      if (!(await this.#client.touch(key, fullTtlMs))) return null;
+      leftMs = fullTtlMs;
     }
+
+    // A touch changes only the key's TTL. A save with the stored expiry time would take that extension back.
+    if (session.cookie?.expires) session.cookie.expires = new Date(Date.now() + leftMs).toISOString();
     return session;
   }
 
@@ -132,6 +144,11 @@ export class SessionStore extends Store {
   /** The id is a secret, and keys appear in URLs, backups and traces, so the key has only the id's hash. */
   #keyOf(id: string): string {
     return this.#prefix + createHash("sha256").update(id).digest("hex");
+  }
+
+  /** Returns the TTL that the end of a request gives the session, or 0 if its expiry time is fixed. */
+  #fullTtlMsOf({ cookie }: SessionData): number {
+    return roundedTtlMs(cookie?.expires ? (cookie.originalMaxAge ?? 0) : this.#ttlMs);
   }
 
   #ttlMsOf({ cookie }: SessionData): number {
