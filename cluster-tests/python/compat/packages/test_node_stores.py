@@ -71,6 +71,17 @@ def test_client_needs_no_framework(testbed, installed):
     run("node", "--eval", "new (require('quorate').Client)()", cwd=testbed.directory)
 
 
+@pytest.mark.parametrize(
+    "others",
+    [["keyv@4.5.4", "redis@4.7.1", "ioredis@4.28.5"], ["keyv@5.6.0"], ["keyv@6.3.0"]],
+    ids=lambda others: others[0],
+)
+def test_package_installs_beside_other_versions(testbed, installed, others):
+    """npm refuses a project that has an optional peer outside of its range, even if that peer is unused."""
+    npm_install(testbed.directory, "--ignore-scripts", *others, *installed.glob("quorate-*.tgz"))
+    run("node", "--eval", "new (require('quorate').Client)()", cwd=testbed.directory)
+
+
 def test_keyv_suite(programs, env):
     # The suite depends on sqlite3, which it does not use here, and whose install script downloads a binary.
     modules = npm_install(programs, "--ignore-scripts", *KEYV_SUITE)
