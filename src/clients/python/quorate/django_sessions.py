@@ -20,6 +20,9 @@ from django.core.exceptions import ImproperlyConfigured
 from . import Refused
 from .django import QuorateCache, _in_thread, _overlap, _ttl
 
+# A request is expected to end within this time.
+_RENEWAL_MS = 60_000
+
 
 def _check_cache_prefixes(namespace: str, session_prefix: str) -> None:
     """Refuses every cache whose keys could be sessions. Different endpoints may belong to the same cluster."""
@@ -47,7 +50,7 @@ class SessionStore(SessionBase):
             )
         _check_cache_prefixes(cache._namespace, cache._session_prefix)
 
-        self._client = cache._client
+        self._client = cache.client
         self._prefix = cache._session_prefix
 
     def _key(self, session_key: str) -> str:
@@ -55,19 +58,30 @@ class SessionStore(SessionBase):
         return self._prefix + hashlib.sha256(session_key.encode()).hexdigest()
 
     def exists(self, session_key: str | None) -> bool:
-        return session_key is not None and self._client.get(self._key(session_key)) is not None
+        return session_key is not None and self._client._get_metadata(self._key(session_key)) is not None
 
     def load(self) -> Any:
         # An outage raises, because treating it as a missing session would log the user out.
         if self.session_key is None:
             return {}
-        if entry := self._client.get(self._key(self.session_key)):
-            return self.decode(entry.value)
+        if entry := self._client.get(key := self._key(self.session_key)):
+            data = self.decode(entry.value)
+            if self._renew(key, data, entry.expires_in_ms):
+                return data
 
         # The next save creates a new id, which must not get the data that was loaded before a logout.
         self._session_key = None
         self._session_cache: dict[str, Any] = {}
         return {}
+
+    def _renew(self, key: str, data: dict[str, Any], expires_in_ms: int | None) -> bool:
+        """Restarts the TTL of a rolling session that could expire before its save. Returns False if it has ended."""
+        if not settings.SESSION_SAVE_EVERY_REQUEST or expires_in_ms is None or expires_in_ms >= _RENEWAL_MS:
+            return True
+
+        # A session with a fixed expiry time gets no more than it has left.
+        ttl = _ttl(self.get_expiry_age(expiry=data.get("_session_expiry")))
+        return ttl * 1000 <= expires_in_ms or self._client.touch(key, ttl)
 
     def create(self) -> None:
         # Django stores the loaded data under the new id, which would undo a logout.

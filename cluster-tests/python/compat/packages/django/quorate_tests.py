@@ -4,10 +4,14 @@ Django's asynchronous cache tests cover only the dummy backend, so each cache te
 """
 
 import asyncio
+import contextlib
+import functools
 import hashlib
 import itertools
 import os
+import pickle
 import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -19,9 +23,12 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, UpdateError
 from django.core.cache import CacheKeyWarning, cache, caches
 from django.core.exceptions import ImproperlyConfigured
-from django.test import SimpleTestCase, ignore_warnings, override_settings
+from django.http import HttpResponse
+from django.test import RequestFactory, SimpleTestCase, ignore_warnings, override_settings
+from django.views.decorators.cache import cache_page
 
 import quorate
+from quorate._http.transport import Transport
 from quorate._read import Read
 from quorate.django import QuorateCache
 from quorate.django_sessions import SessionStore
@@ -42,6 +49,34 @@ def backend(location=DEFAULT["LOCATION"], **options):
     return QuorateCache(location, configuration(location, **options))
 
 
+def backend_with(**parameters):
+    return QuorateCache(DEFAULT["LOCATION"], DEFAULT | parameters)
+
+
+def in_outage(**options):
+    """Returns a backend with a client and a circuit breaker of its own. `on_attempt` makes its options distinct."""
+    return backend(UNREACHABLE, timeout=0.1, on_attempt=lambda attempt: None, **options)
+
+
+@contextlib.contextmanager
+def requests(error=None):
+    """Yields a list that receives the request of each read and write. With `error`, they raise it instead."""
+    sent = []
+
+    def recording(send):
+        def record(transport, request, *arguments):
+            sent.append(request)
+            if error:
+                raise error
+            return send(transport, request, *arguments)
+
+        return record
+
+    methods = {name: recording(getattr(Transport, name)) for name in ("send", "send_idempotent")}
+    with mock.patch.multiple(Transport, **methods):
+        yield sent
+
+
 def concurrently(function):
     with ThreadPoolExecutor(CALLERS) as pool:
         return list(pool.map(function, range(CALLERS)))
@@ -53,10 +88,10 @@ class ConfigurationTests(SimpleTestCase):
             instance = caches.create_connection("default")
             instance.get("key")
             instance.close()
-            return instance._client
+            return instance.client
 
-        self.assertEqual(set(concurrently(use_and_close)), {cache._client})
-        self.assertIsNot(backend(timeout=1)._client, cache._client)
+        self.assertEqual(set(concurrently(use_and_close)), {cache.client})
+        self.assertIsNot(backend(timeout=1).client, cache.client)
 
     def test_forked_process_uses_the_cache(self):
         cache.set("forks", 0)
@@ -70,7 +105,7 @@ class ConfigurationTests(SimpleTestCase):
         self.assertEqual(cache.incr("forks"), 2)
 
     def test_location_can_be_one_string(self):
-        self.assertIs(backend(", ".join(DEFAULT["LOCATION"]))._client, cache._client)
+        self.assertIs(backend(", ".join(DEFAULT["LOCATION"])).client, cache.client)
 
     def test_prefix_that_could_match_a_lock_is_refused(self):
         for option in ("prefix", "session_prefix"):
@@ -86,6 +121,15 @@ class ConfigurationTests(SimpleTestCase):
                 backend(**{name: value})
         with self.assertRaisesMessage(ImproperlyConfigured, "redis://"):
             backend("redis://127.0.0.1:7270")
+        with self.assertRaisesMessage(ImproperlyConfigured, "invalid ignore_outages 'false'"):
+            backend(ignore_outages="false")
+
+    def test_default_timeout_can_be_numeric_text(self):
+        for timeout, seconds in [("60", 60), ("1.5", 1.5), ("0", 0), (60, 60), (None, float("inf"))]:
+            self.assertEqual(backend_with(TIMEOUT=timeout).get_backend_timeout(), seconds)
+        for timeout in ("", "5m", "None", "nan"):
+            with self.assertRaisesMessage(ImproperlyConfigured, f"invalid TIMEOUT {timeout!r}"):
+                backend_with(TIMEOUT=timeout)
 
 
 class CacheTests(SimpleTestCase):
@@ -174,6 +218,98 @@ class CacheTests(SimpleTestCase):
 
                 self.call(method, uuid.uuid4().hex, "value", 1e-9)
 
+    def writes(self, key, using=cache):
+        """Returns a function for each method that stores a value. It takes the method's other arguments by name."""
+        arguments = {"set": (key, 1), "add": (key, 1), "get_or_set": (key, 1), "set_many": ({key: 1},)}
+        return {name: functools.partial(self.call, name, *given, using=using) for name, given in arguments.items()}
+
+    def test_timeout_can_be_numeric_text(self):
+        def touch(timeout):
+            cache.set(self.key, 1)
+            self.call("touch", self.key, timeout)
+
+        for name, write in (self.writes(self.key) | {"touch": touch}).items():
+            with self.subTest(name):
+                for timeout, seconds in [("3000", 3000), (" 1e3\n", 1000), ("600.5", 600.5), (10**400, 10**9)]:
+                    write(timeout=timeout)
+                    self.assertAlmostEqual(self.ttl_ms() / 1000, seconds, delta=DEADLINE_SECONDS)
+                    cache.delete(self.key)
+
+                for timeout in ("0", "-1"):
+                    write(timeout=timeout)
+                    self.assertNotIn(self.key, cache)
+
+                for timeout in ("", " ", "5m", "None", "nan", "inf", float("nan")):
+                    with self.assertRaisesMessage(ValueError, f"invalid timeout {timeout!r}"):
+                        write(timeout=timeout)
+                cache.delete(self.key)
+
+    def test_ttl_is_reported_as_in_django_redis(self):
+        self.assertEqual(self.call("ttl", self.key), 0)
+        cache.set(self.key, 1, None)
+        cache.set(self.key, 1, 3000, version=2)
+        self.assertIsNone(self.call("ttl", self.key))
+        self.assertIn(self.call("ttl", self.key, version=2), range(3000 - DEADLINE_SECONDS, 3001))
+
+    def test_tags_invalidate_the_values_of_every_write(self):
+        tag = uuid.uuid4().hex
+        cache.set("untagged", 1)
+        for name, write in self.writes(self.key).items():
+            with self.subTest(name):
+                write(tags=[tag, "other"], version=2)
+                self.assertEqual(self.call("incr", self.key, version=2), 2)
+                self.call("touch", self.key, version=2)
+                self.call("incr_version", self.key, version=2)
+                self.assertEqual(cache.get(self.key, version=3), 2)
+
+                self.call("invalidate", tag)
+                self.assertIsNone(cache.get(self.key, version=3))
+        self.assertIn("untagged", cache)
+
+    def test_prefix_is_deleted_in_one_version_of_one_site(self):
+        site, other_site = backend_with(KEY_PREFIX="a"), backend_with(KEY_PREFIX="b")
+        values = {f"{self.key}*:1": 1, f"{self.key}*:2": 2, f"{self.key}x": 3}
+        places = [(site, 1), (site, 10), (other_site, 1)]
+        for instance, version in places:
+            instance.set_many(values, version=version)
+
+        self.call("delete_prefix", f"{self.key}*", using=site)
+        self.assertEqual([len(instance.get_many(values, version)) for instance, version in places], [1, 3, 3])
+        self.call("delete_prefix", "", 10, using=site)
+        self.assertEqual([len(instance.get_many(values, version)) for instance, version in places], [1, 0, 3])
+
+    def test_prefix_is_refused_if_the_key_function_loses_it(self):
+        def hashed(key, prefix, version):
+            return hashlib.sha256(key.encode()).hexdigest()
+
+        def hashed_if_long(key, prefix, version):
+            return key if len(key) <= 250 else hashed(key, prefix, version)
+
+        for function in (hashed, hashed_if_long, lambda key, prefix, version: f"{key}:{version}"):
+            with self.assertRaisesMessage(ImproperlyConfigured, "KEY_FUNCTION"):
+                self.call("delete_prefix", "user", using=backend_with(KEY_FUNCTION=function))
+        with self.assertRaises(TypeError):
+            self.call("delete_prefix", None)
+
+    def test_values_travel_as_bytes_and_has_key_fetches_none(self):
+        value = os.urandom(100_000)
+        with requests() as sent:
+            self.assertTrue(self.call("add", self.key, value))
+            self.call("set", self.key, value)
+            self.assertEqual(self.call("get", self.key), value)
+            self.assertEqual(self.call("get_or_set", self.key, None), value)
+        self.assertEqual([request.target.split("/")[2] for request in sent], ["raw"] * 4)
+
+        with requests() as sent:
+            self.assertIs(self.call("has_key", self.key), True)
+        self.assertEqual(["values=false" in request.target for request in sent], [True])
+
+    def test_values_that_were_stored_in_json_requests_are_read(self):
+        large = os.urandom(5000)
+        for stored, value in [(-7, -7), (0, 0), (pickle.dumps("7"), "7"), (pickle.dumps(large), large)]:
+            client.batch([quorate.Set(f"django:cache::1:{self.key}", stored)])
+            self.assertEqual(self.call("get", self.key), value)
+
     def test_timeout_zero_keeps_an_existing_value_in_add_and_get_or_set(self):
         cache.set(self.key, "old")
         self.assertIs(self.call("add", self.key, "new", 0), False)
@@ -229,8 +365,21 @@ class CacheTests(SimpleTestCase):
                     write(key)
                     return "stale"
 
-                self.assertEqual(self.call("get_or_set", key, load), "stale")
+                self.assertEqual(self.call("get_or_set", key, load), stored or "stale")
                 self.assertEqual(cache.get(key), stored)
+
+    def test_get_or_set_returns_a_none_that_was_stored_meanwhile(self):
+        def load():
+            cache.set(self.key, None)
+            return "stale"
+
+        for timeout in (60, 0):
+            self.assertIsNone(self.call("get_or_set", self.key, load, timeout))
+            cache.delete(self.key)
+
+    def test_get_or_set_refreshes_a_value_before_its_expiry(self):
+        cache.set(self.key, "old", 100)
+        self.assertEqual(self.call("get_or_set", self.key, "new", 1000, using=backend(refresh=200)), "new")
 
     def test_default_may_get_or_set_the_same_key(self):
         with mock.patch.object(Read, "_wait_for", side_effect=AssertionError("the call waits for itself")):
@@ -264,6 +413,36 @@ class CacheTests(SimpleTestCase):
         with self.assertRaises(quorate.CacheUnavailable):
             self.call("get", self.key, using=failing_open)
 
+    def test_ignored_outage_makes_reads_misses_and_logs_sets(self):
+        misses = {"get": (["k", "default"], "default"), "get_many": ([["k"]], {}), "has_key": (["k"], False)}
+        misses |= {"ttl": (["k"], 0), "get_or_set": (["k", "computed"], "computed")}
+        ignoring = in_outage(ignore_outages=True)
+
+        # The first three calls fail and open the circuit breaker, so the later ones send nothing.
+        with requests() as sent, self.assertLogs("quorate", "WARNING") as logs:
+            for _ in range(2):
+                for method, (arguments, miss) in misses.items():
+                    self.assertEqual(self.call(method, *arguments, using=ignoring), miss)
+                self.call("set", "k", 1, using=ignoring)
+                self.assertEqual(self.call("set_many", {"a": 1, "b": 2}, using=ignoring), ["a", "b"])
+                self.assertEqual(self.call("get_many", [], using=ignoring), {})
+        self.assertEqual(len([request for request in sent if not request.target.startswith("/readyz")]), 3)
+        self.assertEqual(len(logs.output), 4)
+        self.assertIn("'django:cache::1:k' may not have been stored", logs.output[0])
+
+    def test_ignored_outage_still_fails_deletions_and_atomic_writes(self):
+        ignoring = in_outage(ignore_outages=True)
+        calls = [("delete", "k"), ("delete_many", ["k"]), ("delete_prefix", "k"), ("invalidate", "t"), ("clear",)]
+        calls += [("set", "k", 1, 0), ("set_many", {"k": 1}, 0), ("add", "k", 1), ("add", "k", 1, 0)]
+        calls += [("incr", "k"), ("incr_version", "k"), ("touch", "k")]
+        for call in calls:
+            with self.subTest(call), self.assertRaises(quorate.CacheUnavailable):
+                self.call(*call, using=ignoring)
+
+    def test_ignored_outage_hides_no_refusal_of_a_read(self):
+        with self.assertRaises(quorate.Unauthenticated):
+            self.call("get", self.key, using=backend(token="wrong", ignore_outages=True))
+
 
 class AsyncCacheTests(CacheTests):
     def call(self, method, *arguments, using=cache, **options):
@@ -278,6 +457,58 @@ class AsyncCacheTests(CacheTests):
                 self.assertEqual(await cache.aget_or_set(self.key, threading.get_ident), thread)
 
         asyncio.run(request())
+
+
+class PageTests(SimpleTestCase):
+    def test_cached_page_is_served_during_an_outage_and_cached_after_it(self):
+        renders = itertools.count(1)
+        request = RequestFactory().get(f"/{uuid.uuid4().hex}")
+
+        with override_settings(CACHES={"default": configuration(ignore_outages=True)}):
+            view = cache_page(60)(lambda request: HttpResponse(str(next(renders))))
+
+            with requests(quorate.Timeout()), self.assertLogs("quorate"):
+                self.assertEqual([view(request).content for _ in range(3)], [b"1", b"2", b"3"])
+
+            deadline = time.monotonic() + DEADLINE_SECONDS
+            with mock.patch("quorate.django._log"):
+                while view(request).content != view(request).content:
+                    self.assertLess(time.monotonic(), deadline, "the circuit breaker has not closed")
+                    time.sleep(0.01)
+
+
+class LockTests(SimpleTestCase):
+    def setUp(self):
+        self.key = uuid.uuid4().hex
+
+    def test_lock_excludes_only_the_same_key_version_and_site(self):
+        with cache.lock(self.key, timeout="3000") as lock:
+            self.assertGreater(client.lock_holder(lock.name).expires_in_ms, 2_000_000)
+            cache.clear()
+            for options in ({"blocking": False}, {"blocking_timeout": 0.05}, {"blocking_timeout": "0"}):
+                with self.assertRaises(quorate.LockTimeout), cache.lock(self.key, **options):
+                    pass
+
+            with cache.lock(self.key, 2, blocking=False), backend_with(KEY_PREFIX="b").lock(self.key, blocking=False):
+                pass
+        with cache.lock(self.key, blocking=False) as later:
+            self.assertGreater(later.fence, lock.fence)
+
+    async def test_tasks_that_share_a_thread_take_turns(self):
+        async def increment():
+            async with cache.alock(self.key):
+                await cache.aset(self.key, await cache.aget(self.key, 0) + 1)
+
+        await asyncio.wait_for(asyncio.gather(*(increment() for _ in range(5))), DEADLINE_SECONDS)
+        self.assertEqual(await cache.aget(self.key), 5)
+
+    async def test_cancelled_wait_leaves_the_lock_free(self):
+        with cache.lock(self.key), self.assertRaises(TimeoutError):
+            async with asyncio.timeout(0.2), cache.alock(self.key):
+                pass
+
+        async with cache.alock(self.key, blocking_timeout=10):
+            pass
 
 
 def logged_in(store=SessionStore):
@@ -384,16 +615,48 @@ class SessionTests(SimpleTestCase):
                 session.save()  # The middleware saves the session again after the view.
                 self.assertFalse(session.exists(session_id) or session.exists(session.session_key))
 
+    def seconds_left_after_load(self, expiry, seconds_left):
+        session = logged_in()
+        session.set_expiry(expiry)
+        session.save()
+        key = session._key(session.session_key)
+        client.touch(key, seconds_left)
+
+        self.assertEqual(SessionStore(session.session_key)["user"], "ann")
+        return client.get(key).expires_in_ms / 1000
+
+    def test_load_renews_only_a_rolling_session_with_under_a_minute_left(self):
+        self.assertLessEqual(self.seconds_left_after_load(3000, 59), 59)
+
+        with override_settings(SESSION_SAVE_EVERY_REQUEST=True, SESSION_COOKIE_AGE="5000"):
+            for expiry, left, renewed in [(3000, 59, 3000), (None, 59, 5000), (0, 59, 5000), (3000, 120, 120)]:
+                self.assertAlmostEqual(self.seconds_left_after_load(expiry, left), renewed, delta=DEADLINE_SECONDS)
+            self.assertLessEqual(self.seconds_left_after_load(timedelta(seconds=59), 59), 59)
+
+    @override_settings(SESSION_SAVE_EVERY_REQUEST=True)
+    def test_logout_between_the_read_and_the_renewal_is_not_undone(self):
+        session = logged_in()
+        client.touch(session._key(session.session_key), 59)
+        touch = quorate.Client.touch
+
+        def log_out_and_touch(*arguments):
+            session.flush()
+            return touch(*arguments)
+
+        with mock.patch.object(quorate.Client, "touch", log_out_and_touch):
+            self.assertEqual(SessionStore(session.session_key).load(), {})
+
     def test_create_does_not_replace_a_session(self):
         with self.assertRaises(CreateError):
             SessionStore(logged_in().session_key).save(must_create=True)
 
     def test_outage_is_an_error_and_no_logout(self):
-        with override_settings(CACHES={"default": configuration(UNREACHABLE, timeout=0.1)}):
-            session = SessionStore("a-session-id")
-            with self.assertRaises(quorate.CacheUnavailable):
-                session.load()
-        self.assertEqual(session.session_key, "a-session-id")
+        for options in ({}, {"ignore_outages": True}):
+            with override_settings(CACHES={"default": configuration(UNREACHABLE, timeout=0.1, **options)}):
+                session = SessionStore("a-session-id")
+                for call in (session.load, session.save, session.delete):
+                    self.assertRaises(quorate.CacheUnavailable, call)
+            self.assertEqual(session.session_key, "a-session-id")
 
     def test_unsuitable_cache_is_refused(self):
         unsuitable = {
