@@ -23,6 +23,8 @@ from support.processes import WAIT_SECONDS_MAX, free_port, is_listening, run, wa
 # The suite requires Keyv 5 and Vitest 4.
 KEYV_SUITE = ["@keyv/test-suite@2.1.2", "vitest@4.1.12", "keyv@5.6.0"]
 KEYV_SUITE_TESTS = 42
+# These replace the installed packages, which are for Keyv 6.
+KEYV_5 = ["keyv@5.6.0", "cache-manager@7.2.12"]
 
 # These are the options of express-session and the slow requests in express_app.mjs, and the two ways to log out.
 SITES = ["plain", "resave", "rolling"]
@@ -92,7 +94,11 @@ def test_keyv_suite(programs, env):
     assert report["numPassedTests"] == report["numTotalTests"] == KEYV_SUITE_TESTS
 
 
-def test_stores_and_cache_manager(programs, env):
+@pytest.mark.parametrize("keyv", [5, 6])
+def test_stores_and_cache_manager(programs, env, keyv):
+    if keyv == 5:
+        npm_install(programs, *KEYV_5)
+    env = env | {"KEYV_VERSION": keyv}
     print(run("node", "--test", "--test-reporter", "spec", "stores.test.mjs", cwd=programs, env=env).stdout)
 
 

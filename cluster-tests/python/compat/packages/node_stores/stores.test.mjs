@@ -16,8 +16,11 @@ import { SessionStore } from "quorate/express-session";
 import { KeyvStore } from "quorate/keyv";
 import { client, keysWith } from "./support.mjs";
 
+const IS_KEYV_5 = process.env.KEYV_VERSION === "5";
 const HOUR_MS = 3_600_000;
-const ODD_KEYS = ["", ".", "..", "a/b", "a:b", "{tag}x", "ключ 🔑", "\0\r\n", "%2F?#", "lock:x", "k".repeat(5000)];
+const ODD_KEYS = [".", "..", "a/b", "a:b", "{tag}x", "ключ 🔑", "\0\r\n", "%2F?#", "lock:x", "k".repeat(5000)];
+// Keyv 6 passes no empty key to its store.
+if (IS_KEYV_5) ODD_KEYS.push("");
 
 const unique = () => `${randomUUID()}:`;
 const unreachable = () => new Client({ endpoints: "127.0.0.1:1", timeoutMs: 50 });
@@ -61,7 +64,7 @@ describe("KeyvStore", () => {
     return entries;
   }
 
-  for (const useKeyPrefix of [true, false]) {
+  for (const useKeyPrefix of IS_KEYV_5 ? [true, false] : [undefined]) {
     test(`odd keys are stored, listed and cleared with useKeyPrefix: ${useKeyPrefix}`, async () => {
       const prefix = unique();
       const keyv = keyvAt(prefix, { useKeyPrefix });
@@ -98,7 +101,8 @@ describe("KeyvStore", () => {
       const set = (ttl) => (method === "set" ? keyv.set("a", 1, ttl) : keyv.setMany([{ key: "a", value: 1, ttl }]));
 
       const century = 100 * 365 * 24;
-      const cases = [[HOUR_MS, 1], [undefined, null], [2 * HOUR_MS + 0.5, 2], [0, null], [Infinity, century]];
+      const cases = [[HOUR_MS, 1], [undefined, null], [2 * HOUR_MS + 0.5, 2], [null, null], [1e15, century]];
+      if (IS_KEYV_5) cases.push([0, null], [Infinity, century]);
       for (const [ttl, hours] of cases) {
         await set(ttl);
         assert.equal(await hoursLeft(prefix), hours);
@@ -110,7 +114,41 @@ describe("KeyvStore", () => {
       await set(-1);
       assert.deepEqual(await keysWith(prefix), []);
     });
+
+    test(`${method} accepts numeric text as a TTL, and refuses other text`, async () => {
+      const prefix = unique();
+      // Keyv 6 discards a TTL that is not a number, so only a direct call brings one to the store.
+      const keyv = IS_KEYV_5 ? keyvAt(prefix) : new KeyvStore(client, { prefix });
+      const set = (ttl) => (method === "set" ? keyv.set("a", 1, ttl) : keyv.setMany([{ key: "a", value: 1, ttl }]));
+
+      for (const [ttl, hours] of [["3600000", 1], ["0", null], [" 7200000.5\n", 2], ["1.08e7", 3]]) {
+        await set(ttl);
+        assert.equal(await hoursLeft(prefix), hours);
+      }
+      for (const ttl of ["", " ", "1h", "60_000", "0x10", "NaN", "Infinity", "undefined", true, [5], new Date()]) {
+        await assert.rejects(set(ttl), /^TypeError: invalid ttl/);
+      }
+      assert.equal(await hoursLeft(prefix), 3);
+
+      await set("-1");
+      assert.deepEqual(await keysWith(prefix), []);
+    });
   }
+
+  if (IS_KEYV_5) {
+    test("the default TTL of Keyv and of cache-manager can be text", async () => {
+      const [first, second] = [unique(), unique()];
+      await keyvAt(first, { ttl: "3600000" }).set("a", 1);
+      await createCache({ stores: [keyvAt(second)], ttl: "7200000" }).set("a", 1);
+      assert.deepEqual([await hoursLeft(first), await hoursLeft(second)], [1, 2]);
+    });
+  }
+
+  test("deleteMany has the result that its version of Keyv documents", async () => {
+    const keyv = keyvAt(unique());
+    await keyv.set("a", 1);
+    assert.deepEqual(await keyv.deleteMany(["missing", "a"]), IS_KEYV_5 ? false : [false, true]);
+  });
 
   test("the bulk methods and iteration handle more than one batch", async () => {
     const keyv = keyvAt(unique());
@@ -122,7 +160,7 @@ describe("KeyvStore", () => {
     assert.deepEqual(await keyv.hasMany(["missing", "7"]), [false, true]);
     assert.equal((await entriesOf(keyv)).size, keys.length);
 
-    assert.equal(await keyv.deleteMany([...keys, "7"]), true);
+    assert.deepEqual(await keyv.deleteMany([...keys, "7"]), IS_KEYV_5 ? true : [...keys.map(() => true), false]);
     assert.equal((await entriesOf(keyv)).size, 0);
   });
 
@@ -133,8 +171,9 @@ describe("KeyvStore", () => {
 
     await keyv.setMany([entry("a", 1), entry("b", 2), entry("c", 3), entry("b", 1)]);
     assert.deepEqual(await keyv.getMany(["a", "b", "c"]), [1, 1, 3]);
-    assert.equal(await hoursLeft(`${prefix}keyv:keyv:b`), 1);
-    assert.equal(await hoursLeft(`${prefix}keyv:keyv:c`), 3);
+    const start = prefix + (IS_KEYV_5 ? "keyv:keyv:" : ":");
+    assert.equal(await hoursLeft(`${start}b`), 1);
+    assert.equal(await hoursLeft(`${start}c`), 3);
   });
 
   test("a large value is stored", async () => {
@@ -144,12 +183,15 @@ describe("KeyvStore", () => {
     assert.deepEqual(await keyv.getMany(["large"]), [value]);
   });
 
-  test("Keyv hides an outage unless it has throwOnErrors", async () => {
+  test("Keyv hides an outage unless it has throwOnErrors, or in version 6 no listener for errors", async () => {
     const keyv = new Keyv({ store: new KeyvStore(unreachable()) });
+    const listener = () => {};
+    keyv.on("error", listener);
     assert.equal(await keyv.get("key"), undefined);
     assert.equal(await keyv.delete("key"), false);
 
-    keyv.throwOnErrors = true;
+    if (IS_KEYV_5) keyv.throwOnErrors = true;
+    else keyv.off("error", listener);
     await assert.rejects(keyv.get("key"), CacheUnavailable);
     await assert.rejects(keyv.delete("key"), CacheUnavailable);
   });
