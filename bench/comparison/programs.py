@@ -6,14 +6,20 @@ import re
 import shutil
 import subprocess
 import tempfile
+import tomllib
 from pathlib import Path
 
 from . import Failure, Fatal
-from .machines import SOURCE
+from .machines import SOURCE, Machine
 
 # The package and the version of each client that comes from npm.
 NPM_CLIENTS = {"ioredis": ("ioredis", "6.2.0"), "grpc": ("@grpc/grpc-js", "1.14.7")}
-PACKAGES = SOURCE.parent.parent / "deploy/packages"
+# redis-py recommends the parser hiredis, and uses it if it is installed.
+PYPI_CLIENTS = {"redis": "8.2.1", "hiredis": "3.5.0"}
+ROOT = SOURCE.resolve().parent.parent
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).absolute()
+PACKAGES = ROOT / "deploy/packages"
+LIBRARY_LOAD = SOURCE / "library-load"
 # Earlier versions of valkey-benchmark cannot run for a duration.
 VALKEY_VERSION_MIN = (9, 1)
 
@@ -42,17 +48,24 @@ def bundled_libraries(binary):
 
 
 def install(machines, files, clients):
-    """Copies the files to the machines, and those of the clients `ioredis`, `grpc`, `http` and `go` that are named."""
+    """Copies the files to the machines, and those of the named clients.
+
+    The clients are `ioredis`, `grpc`, `http`, `go`, and the keys of LOAD_BUILDERS.
+    """
     with tempfile.TemporaryDirectory() as directory:
         packages = ["@".join(package) for name, package in NPM_CLIENTS.items() if name in clients]
         if "http" in clients:
-            tarball = build("the Node.js package, which --clients http needs", PACKAGES, directory, "node")
+            tarball = build(
+                "the Node.js package, which --clients http and --languages node need", PACKAGES, directory, "node"
+            )
             packages.append(Path(directory, tarball.strip()))
 
         if packages:
             npm = ["npm", "install", "--loglevel", "error", "--no-fund", "--no-audit", "--prefix", directory]
-            build("the Node.js clients, which the faults and the workload ioredis need", *npm, *packages)
-            scripts = {script.name: script for script in SOURCE.glob("*.js")}
+            build(
+                "the Node.js clients, which the faults, the workload ioredis and --languages node need", *npm, *packages
+            )
+            scripts = {script.name: script for script in (*SOURCE.glob("*.js"), LIBRARY_LOAD / "load.mts")}
             files = {**files, **scripts, "node_modules": Path(directory, "node_modules")}
 
         if "go" in clients:
@@ -61,7 +74,41 @@ def install(machines, files, clients):
             build("the Go client, which the workload discovery needs", *go, cwd=SOURCE / "go-load")
             files = {**files, "bin/go-load": binary}
 
+        for name, build_load in LOAD_BUILDERS.items():
+            if name in clients:
+                files = {**files, **build_load(Path(directory))}
+
         machines.install(files)
+
+
+def build_python_load(directory: Path) -> dict[str, Path]:
+    description, packages = "the Python clients, which --languages python and asyncio need", directory / "python"
+    wheel = directory / build(description, PACKAGES, directory, "python").strip()
+
+    # Debian's Python has pip only in a virtual environment.
+    build(description, "python3", "-m", "venv", directory / "venv")
+    requirements = ["==".join(package) for package in PYPI_CLIENTS.items()]
+    build(description, directory / "venv/bin/pip", "install", "--quiet", "--target", packages, wheel, *requirements)
+    return {"load.py": LIBRARY_LOAD / "load.py", "python-packages": packages}
+
+
+def build_go_load(directory: Path) -> dict[str, Path]:
+    # Go adds the indirect dependencies and their checksums to a copy of go.mod, so the source tree stays unchanged.
+    manifest, binary = shutil.copy(LIBRARY_LOAD / "go/go.mod", directory), directory / "library-load-go"
+    go = ["env", "CGO_ENABLED=0", "go", "build", "-buildvcs=false", "-mod=mod", "-modfile", manifest, "-o", binary]
+    build("the program of --languages go, which needs Go 1.26 and a module proxy", *go, cwd=LIBRARY_LOAD / "go")
+    return {"bin/library-load-go": binary}
+
+
+def build_rust_load(_directory: Path) -> dict[str, Path]:
+    # The build takes minutes, so it is kept for the next run.
+    cargo = ["cargo", "build", "--quiet", "--release", "--locked", "--target-dir", TARGET / "library-load"]
+    build("the program of --languages rust", *cargo, cwd=LIBRARY_LOAD / "rust")
+    return {"bin/library-load-rust": TARGET / "library-load/release/library-load-rust"}
+
+
+# Each builds a load program of libraries.py with both of its clients, and returns the files to copy.
+LOAD_BUILDERS = {"redis-py": build_python_load, "go-redis": build_go_load, "redis-rs": build_rust_load}
 
 
 def build(description, *command, cwd=None):
@@ -93,8 +140,29 @@ def versions(machines, configurations, clients, with_etcd):
         found.update(package for name, package in NPM_CLIENTS.items() if name in clients)
         if "go" in clients:
             found["Go"] = machines.client.run("go-load", "-version").strip().removeprefix("go")
+        found.update(library_versions(machines.client, clients))
     except Failure as failure:
         raise Fatal(f"cannot run a program on {failure}") from None
     if tuple(map(int, found["Valkey"].split(".")[:2])) < VALKEY_VERSION_MIN:
         raise Fatal("Valkey {} is too old; install {}.{} or newer".format(found["Valkey"], *VALKEY_VERSION_MIN))
+    return found
+
+
+def library_versions(machine: Machine, clients: set[str]) -> dict[str, str]:
+    """Returns the versions of the languages and the Redis clients of LOAD_BUILDERS."""
+    found = {}
+    if "redis-py" in clients:
+        found["Python"] = machine.run("python3", "--version").split()[1]
+        found["redis-py"] = "{redis} with hiredis {hiredis}".format(**PYPI_CLIENTS)
+
+    if "go-redis" in clients:
+        # In this directory, Go reports the toolchain that go.mod selects.
+        version = build("the Go program", "go", "env", "GOVERSION", cwd=LIBRARY_LOAD / "go")
+        found["Go"] = version.strip().removeprefix("go")
+        found["go-redis"] = re.search(r"/go-redis/\S+ v(\S+)", (LIBRARY_LOAD / "go/go.mod").read_text())[1]
+
+    if "redis-rs" in clients:
+        found["Rust"] = build("the Rust program", "rustc", "--version", cwd=LIBRARY_LOAD / "rust").split()[1]
+        crates = tomllib.loads((LIBRARY_LOAD / "rust/Cargo.lock").read_text())["package"]
+        found["redis-rs"] = next(crate["version"] for crate in crates if crate["name"] == "redis")
     return found

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import median
 
-from . import pauses, scaling
+from . import libraries, pauses, scaling
 from .failover import FAULTS, WRITES_PER_SECOND
 from .workloads import CACHE, CONNECTIONS, THROUGHPUT
 
@@ -33,6 +33,8 @@ class Table:
     # The format specification of the numbers.
     style: str
     summarize: Callable = median
+    # Further columns, each with its title and the two systems whose results it divides.
+    ratios: tuple = ()
 
     def systems(self, record):
         """Returns the systems for which the record has samples."""
@@ -117,6 +119,43 @@ def scaling_tables(record):
     ]
 
 
+def library_ratios(record) -> tuple:
+    """Compares the official client with the Redis client on the same cluster, and on each Valkey."""
+    systems = record.systems()
+    clusters = [name.removesuffix(libraries.OFFICIAL) for name in systems if name.endswith(libraries.OFFICIAL)]
+    with_redis = [name.removesuffix(libraries.REDIS) for name in systems if name.endswith(libraries.REDIS)]
+    rivals = [name for name in with_redis if name not in clusters]
+
+    ratios = []
+    for cluster in clusters:
+        official = "Official" if len(clusters) == 1 else f"Official on {cluster}"
+        for other in (cluster, *rivals):
+            title = f"{official} ÷ Redis client on {'the same cluster' if other == cluster else other}"
+            ratios.append((title, cluster + libraries.OFFICIAL, other + libraries.REDIS))
+    return tuple(ratios)
+
+
+def library_tables(record) -> list[Table]:
+    def rows(metric: str) -> list[Row]:
+        return [
+            Row(f"{language.title}, {case.title}", libraries.sample_name(name, case.name), metric)
+            for name, language in libraries.LANGUAGES.items()
+            for case in libraries.CASES
+        ]
+
+    return [
+        Table("Calls per second of one process", rows("per_second"), ",.0f", ratios=library_ratios(record)),
+        Table("CPU time per call in µs, in the client's process", rows("client_cpu_us"), ",.1f"),
+        Table("CPU time per call in µs, summed over all servers", rows("cpu_us"), ",.1f"),
+    ]
+
+
+def tables_of(record) -> list[Table]:
+    if is_scaling(record):
+        return scaling_tables(record)
+    return library_tables(record) if "languages" in record.header["settings"] else TABLES
+
+
 def is_scaling(record):
     return "nodes" in record.header["settings"]
 
@@ -182,12 +221,20 @@ def cell(table, record, system, row):
     return f"{table.summarize(values):{table.style}}{pause_mark(record, system, row)}{spread}{multiple(record, system, row)}"
 
 
+def ratio_cell(record, row: Row, dividend: str, divisor: str) -> str:
+    above, below = record.values(dividend, row), record.values(divisor, row)
+    return f"{median(above) / median(below):.2f}" if above and below else "-"
+
+
 def markdown_table(table, record):
     if not (systems := table.systems(record)):
         return []
-    lines = ["", f"### {table.title}", "", f"| | {' | '.join(systems)} |", "|---|" + "--:|" * len(systems)]
+    titles = [*systems, *(title for title, *_ in table.ratios)]
+    lines = ["", f"### {table.title}", "", f"| | {' | '.join(titles)} |", "|---|" + "--:|" * len(titles)]
     for row in table.measured_rows(record):
-        lines.append(f"| {row.title} | {' | '.join(cell(table, record, system, row) for system in systems)} |")
+        cells = [cell(table, record, system, row) for system in systems]
+        cells += [ratio_cell(record, row, *pair) for _, *pair in table.ratios]
+        lines.append(f"| {row.title} | {' | '.join(cells)} |")
     return lines
 
 
@@ -202,6 +249,6 @@ def markdown(record):
         lines += ["", *scaling_notes(record)]
     for profile in record.header["profiles"]:
         lines += ["", f"## {profile.capitalize()} profile", "", f"The idle machine had {conditions(record, profile)}."]
-        for table in scaling_tables(record) if is_scaling(record) else TABLES:
+        for table in tables_of(record):
             lines += markdown_table(table, record.of_profile(profile))
     return "\n".join(lines) + "\n"
