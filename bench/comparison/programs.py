@@ -16,6 +16,8 @@ from .machines import SOURCE, Machine
 NPM_CLIENTS = {"ioredis": ("ioredis", "6.2.0"), "grpc": ("@grpc/grpc-js", "1.14.7")}
 # redis-py recommends the parser hiredis, and uses it if it is installed.
 PYPI_CLIENTS = {"redis": "8.2.1", "hiredis": "3.5.0"}
+# The version of go-redis, and the Go that it requires.
+GO_REDIS, GO_VERSION_MIN = "9.24.1", "1.26.0"
 ROOT = SOURCE.resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).absolute()
 PACKAGES = ROOT / "deploy/packages"
@@ -93,10 +95,20 @@ def build_python_load(directory: Path) -> dict[str, Path]:
 
 
 def build_go_load(directory: Path) -> dict[str, Path]:
-    # Go adds the indirect dependencies and their checksums to a copy of go.mod, so the source tree stays unchanged.
-    manifest, binary = shutil.copy(LIBRARY_LOAD / "go/go.mod", directory), directory / "library-load-go"
-    go = ["env", "CGO_ENABLED=0", "go", "build", "-buildvcs=false", "-mod=mod", "-modfile", manifest, "-o", binary]
-    build("the program of --languages go, which needs Go 1.26 and a module proxy", *go, cwd=LIBRARY_LOAD / "go")
+    # A go.mod in the source tree would make every check of the Go modules need a newer Go and a module proxy.
+    module, binary = directory / "go", directory / "library-load-go"
+    module.mkdir()
+    shutil.copy(LIBRARY_LOAD / "load.go", module)
+    (module / "go.mod").write_text(
+        f"module library-load-go\ngo {GO_VERSION_MIN}\n"
+        f"require github.com/redis/go-redis/v9 v{GO_REDIS}\n"
+        "require example.com/quorate v0.0.0\n"
+        f"replace example.com/quorate => {json.dumps(str(ROOT / 'src/clients/go'), ensure_ascii=False)}\n"
+    )
+
+    # The record names the installed Go, so it must not download another.
+    go = ["env", "CGO_ENABLED=0", "GOTOOLCHAIN=local", "go", "build", "-buildvcs=false", "-mod=mod", "-o", binary]
+    build(f"the program of --languages go, which needs Go {GO_VERSION_MIN} and a module proxy", *go, cwd=module)
     return {"bin/library-load-go": binary}
 
 
@@ -156,10 +168,8 @@ def library_versions(machine: Machine, clients: set[str]) -> dict[str, str]:
         found["redis-py"] = "{redis} with hiredis {hiredis}".format(**PYPI_CLIENTS)
 
     if "go-redis" in clients:
-        # In this directory, Go reports the toolchain that go.mod selects.
-        version = build("the Go program", "go", "env", "GOVERSION", cwd=LIBRARY_LOAD / "go")
-        found["Go"] = version.strip().removeprefix("go")
-        found["go-redis"] = re.search(r"/go-redis/\S+ v(\S+)", (LIBRARY_LOAD / "go/go.mod").read_text())[1]
+        found["Go"] = build("the Go program", "go", "env", "GOVERSION").strip().removeprefix("go")
+        found["go-redis"] = GO_REDIS
 
     if "redis-rs" in clients:
         found["Rust"] = build("the Rust program", "rustc", "--version", cwd=LIBRARY_LOAD / "rust").split()[1]
