@@ -129,8 +129,14 @@ class Workload:
         start = time.monotonic_ns()
         calls = driver.send_at_once([{"op": "kv_get", "key": key} for key in keys])
         results = await asyncio.gather(*(self.follow(client, "kv_get", start, call) for call in calls))
-        for key, (span, entry) in zip(keys, results):
-            self.record_read(key, span, entry)
+
+        # The checker's search doubles with each concurrent read of one version. These reads have the same start, so
+        # if the first to return a result is linearizable, the others with that result are too.
+        earliest = {}
+        for key, (span, entry) in sorted(zip(keys, results), key=lambda read: read[1][0]["return_ns"]):
+            earliest.setdefault((key, entry["version"], str(entry["value"])), (key, span, entry))
+        for read in earliest.values():
+            self.record_read(*read)
 
     def record_read(self, key, span, entry):
         seen = {"value": str(decode_value(entry["value"])), "version": int(entry["version"])}
