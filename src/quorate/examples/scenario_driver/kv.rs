@@ -13,8 +13,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::TryStreamExt;
 use quorate_client::{
-    ChangeEvent, ClientError, Compare, EntryValue, FetchedEntry, Operation, OperationResult, Put, PutResult,
-    RemovalCause, Watch, WatchOptions,
+    AttemptKind, AttemptReport, AttemptResult, ChangeEvent, Client, ClientError, Compare, Consistency,
+    EntryValue, FetchedEntry, Operation, OperationResult, Put, PutResult, RemovalCause, Watch, WatchOptions,
 };
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -27,10 +27,11 @@ impl Driver {
     pub(crate) async fn execute_http(&self, request: &Request) -> Result<Value, Failure> {
         let client = &self.client_for(request);
         let result = match request.op.as_str() {
-            "kv_get" => {
-                let key = bytes(&request.key)?;
-                json!(client.get(&key).await?.map(|found| entry(&key, &found)))
+            "kv_get" if request.cancellable => {
+                let found = self.until_cancelled(request, get(client, request)).await;
+                found.ok_or_else(|| Failure::new("cancelled", "the read was cancelled".to_owned()))??
             }
+            "kv_get" => get(client, request).await?,
             "kv_set" => {
                 let put = self.fence(request).await?.iter().fold(put(request)?, Put::fenced_by);
                 written(client.put(bytes(&request.key)?, put).await?)
@@ -101,6 +102,7 @@ impl Driver {
             "debug_strings" => {
                 json!(format!("{0:?} {0:#?} {client:?} {client:#?} {1:?}", self.options, self.cache))
             }
+            "attempts" => json!(*self.attempts.lock()),
             "resources" => json!({ "tasks": Handle::current().metrics().num_alive_tasks() }),
             other => return Err(Failure::new("other", format!("unknown op {other:?}"))),
         };
@@ -283,4 +285,30 @@ fn entry(key: &[u8], entry: &FetchedEntry) -> Value {
 
 fn written(result: PutResult) -> Value {
     json!({ "version": result.version.to_string(), "created": result.created })
+}
+
+async fn get(client: &Client, request: &Request) -> Result<Value, Failure> {
+    let consistency = match request.consistency.as_deref() {
+        None | Some("linearizable") => Consistency::Linearizable,
+        Some("lease") => Consistency::Lease,
+        Some("local") => Consistency::Local,
+        Some(_) => return Err(invalid("the consistency is unknown")),
+    };
+
+    let key = bytes(&request.key)?;
+    Ok(json!(client.get_with(&key, consistency).await?.map(|found| entry(&key, &found))))
+}
+
+pub(crate) fn attempt(report: &AttemptReport) -> Value {
+    let kind = match report.kind {
+        AttemptKind::First => "first",
+        AttemptKind::Retry => "retry",
+        _ => "hedge",
+    };
+    let result = match report.result {
+        AttemptResult::Status(status) => json!(status),
+        AttemptResult::Cancelled => json!("cancelled"),
+        _ => json!("failed"),
+    };
+    json!({ "kind": kind, "result": result, "duration_ms": report.duration.as_secs_f64() * 1e3 })
 }

@@ -17,14 +17,7 @@ impl Driver {
         let options = LockOptions::new(request.ttl().unwrap_or(Duration::from_secs(30)), wait);
         let options = request.label.iter().fold(options, LockOptions::label);
 
-        let cancellation = self.cancellation(request.id);
-        let result = tokio::select! {
-            result = client.lock_with(&request.name, &options) => Some(result),
-            () = cancellation.notified() => None,
-        };
-        self.cancellations.lock().remove(&request.id);
-
-        let guard = match result {
+        let guard = match self.until_cancelled(request, client.lock_with(&request.name, &options)).await {
             None | Some(Err(LockError::Client(ClientError::Closed(_)))) => {
                 return Err(Failure::new("cancelled", "the wait was cancelled".to_owned()));
             }
@@ -35,7 +28,22 @@ impl Driver {
         Ok(json!(fence))
     }
 
-    /// Returns the signal that cancels the wait of a lock request.
+    /// Runs the work of a request, or drops it and returns `None` after `cancel_lock`.
+    pub(crate) async fn until_cancelled<T>(
+        &self,
+        request: &Request,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let cancellation = self.cancellation(request.id);
+        let result = tokio::select! {
+            result = work => Some(result),
+            () = cancellation.notified() => None,
+        };
+        self.cancellations.lock().remove(&request.id);
+        result
+    }
+
+    /// Returns the signal that cancels a read, or the wait of a lock request.
     pub(crate) fn cancellation(&self, handle: u64) -> Arc<Notify> {
         self.cancellations.lock().entry(handle).or_default().clone()
     }

@@ -48,6 +48,10 @@ struct Config {
     discovery: bool,
     hedge_delay_ms: Option<u64>,
     max_connections: Option<usize>,
+    share_reads: Option<bool>,
+    /// Whether the client records its attempts, for the request `attempts`.
+    #[serde(default)]
+    attempt_hook: bool,
     /// The URL of the origin.
     origin: String,
     /// The duration of a fill lease, which is the exclusive right to load one missing key.
@@ -106,6 +110,9 @@ struct Request {
     wait_ms: Option<u64>,
     /// The timeout of this one call.
     timeout_ms: Option<u64>,
+    consistency: Option<String>,
+    /// Whether `cancel_lock` may cancel this read.
+    cancellable: bool,
     fail_open: bool,
     /// Whether `get` returns the value as Rust prints it, so that a scenario can compare a miss with a hit
     /// without the loss of detail in a JSON reply.
@@ -253,6 +260,7 @@ struct Driver {
     locks: Mutex<BTreeMap<u64, SharedGuard>>,
     cancellations: Mutex<BTreeMap<u64, Arc<Notify>>>,
     watches: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Watch>>>>,
+    attempts: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Driver {
@@ -274,6 +282,13 @@ impl Driver {
             None => Client::new(options.clone())?,
         };
         let client = client.namespace(config.namespace.as_deref().unwrap_or("default"));
+        let mut client = config.share_reads.into_iter().fold(client, Client::share_reads);
+
+        let attempts = Arc::new(Mutex::new(Vec::new()));
+        if config.attempt_hook {
+            let recorded = attempts.clone();
+            client = client.on_attempt(move |report| recorded.lock().push(kv::attempt(report)));
+        }
 
         let is_reversed = config.serializer.is_some_and(|name| name == "reversed");
         let mut cache = Cache::new(client.clone()).serializer(Format { is_reversed });
@@ -292,6 +307,7 @@ impl Driver {
             locks: Mutex::default(),
             cancellations: Mutex::default(),
             watches: Mutex::default(),
+            attempts,
         })
     }
 
