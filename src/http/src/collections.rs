@@ -75,7 +75,10 @@ mod tests {
         let mut collection = command.kind().empty();
         CollectionCall { command, arguments }.execute(&mut collection, &mut Default::default()).unwrap();
         let content = Content::Collection(collection);
-        assert_eq!(serde_json::to_string(&ValueView::new(b"", &content)).unwrap(), expected);
+        assert_eq!(
+            crate::json_object::text_of(|object| ValueView::new(b"", &content).add_to(object)),
+            expected
+        );
     }
 
     #[test]

@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 use quorate_api::error::{Error, ErrorKind};
 
+use crate::header_map::ascii;
 use crate::problem::ApiResult;
-use crate::response::ascii;
 use crate::route::HttpRoute;
 use crate::route::RouteAccess::Open;
 
@@ -80,7 +80,7 @@ fn serve_file(name: &str, request_headers: &HeaderMap) -> ApiResult {
     let found = FILES.iter().find(|(known, _)| *known == name);
     let &(name, bytes) = found
         .ok_or_else(|| Error::of_read(ErrorKind::NotFound, "the web console has no file at this path"))?;
-    let tag = ascii(format!("\"{:016x}\"", fingerprint(bytes)));
+    let tag = ascii(format!("\"{:016x}\"", fingerprint(bytes)).as_bytes());
     let known = request_headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &tag));
     let mut response = if known {
         StatusCode::NOT_MODIFIED.into_response()

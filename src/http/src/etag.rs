@@ -4,6 +4,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use quorate_api::error::{Error, Result};
 use quorate_state::command::Condition;
 
+use crate::header_map::numbered;
 use crate::problem::bad_request;
 
 /// A version that never matches, because versions start at 1.
@@ -42,7 +43,7 @@ impl EntityTags {
 }
 
 pub(crate) fn from_version(version: u64) -> HeaderValue {
-    HeaderValue::try_from(format!("\"{version}\"")).expect("digits and quotes are valid in a header")
+    numbered("\"", version, "\"")
 }
 
 /// Returns the condition of a write, from `If-Match` or `If-None-Match: *`.

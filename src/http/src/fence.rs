@@ -6,6 +6,7 @@ use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_node::{Fence, Node, lock_key};
 use quorate_primitives::key::Key;
 
+use crate::header_map::find;
 use crate::key_path;
 use crate::problem::{bad_request, in_namespace};
 use crate::response::NamespacedKey;
@@ -21,8 +22,8 @@ pub(crate) fn parse(
     caller: &Caller,
     first: &NamespacedKey,
 ) -> Result<Option<Fence>> {
-    let named = headers.get(FENCE_NAMESPACE);
-    let Some(value) = headers.get(FENCE) else {
+    let named = find(headers, &FENCE_NAMESPACE);
+    let Some(value) = find(headers, &FENCE) else {
         return match named {
             Some(_) => {
                 Err(bad_request("X-Quorate-Fence-Namespace needs an X-Quorate-Fence; add that header"))

@@ -13,6 +13,7 @@ use quorate_state::command::{Command, Condition, Delete, Set, Tags};
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
+use crate::header_map::find;
 use crate::problem::{bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::NamespacedKey;
@@ -41,7 +42,7 @@ pub(crate) fn parse_fill_options(query: &Query) -> Result<Option<(FillOptions, D
 }
 
 pub(crate) fn parse_fill_token(headers: &HeaderMap) -> Result<Option<FillToken>> {
-    let Some(value) = headers.get(FILL) else { return Ok(None) };
+    let Some(value) = find(headers, &FILL) else { return Ok(None) };
     let token = value.to_str().ok().and_then(|text| text.parse().ok());
     token.map(Some).ok_or_else(|| {
         bad_request(

@@ -24,6 +24,7 @@ use serde::Serialize;
 
 use crate::AppState;
 use crate::extract::DataRequest;
+use crate::header_map::find;
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::response::NamespacedKey;
 use crate::route::{HttpRoute, Input, parameters};
@@ -153,13 +154,13 @@ impl Input for Idempotency {
 /// Returns whether a request has an idempotency key that its route accepts.
 pub(crate) fn is_idempotent(route: &HttpRoute, request: &Parts) -> bool {
     !request.method.is_safe()
-        && request.headers.contains_key(IDEMPOTENCY_KEY)
+        && find(&request.headers, &IDEMPOTENCY_KEY).is_some()
         && route.accepts_header(IDEMPOTENCY_KEY.as_str())
 }
 
 fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<Option<IdempotencyKey>> {
-    let valid_until = request.headers.get(VALID_UNTIL).map(parse_valid_until).transpose()?;
-    let Some(value) = request.headers.get(IDEMPOTENCY_KEY) else {
+    let valid_until = find(&request.headers, &VALID_UNTIL).map(parse_valid_until).transpose()?;
+    let Some(value) = find(&request.headers, &IDEMPOTENCY_KEY) else {
         return match valid_until {
             Some(_) => {
                 Err(bad_request("X-Quorate-Valid-Until-Ms needs an Idempotency-Key; send both or neither"))

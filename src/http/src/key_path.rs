@@ -9,6 +9,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
 use quorate_api::error::{Error, ErrorKind, Result};
 
+use crate::header_map::find;
 use crate::value_encoding::decode_base64;
 
 /// The header with the key in base64, for a path whose key is empty.
@@ -27,7 +28,7 @@ const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 pub(crate) fn parse_request(parts: &Parts) -> Result<DataPath> {
     let path = parse(parts.uri.path())?;
     let bad_key = |detail: &str| Error::not_applied(ErrorKind::BadKey, detail);
-    let Some(encoded) = parts.headers.get(KEY) else {
+    let Some(encoded) = find(&parts.headers, &KEY) else {
         // A path without a key usually comes from an unset shell variable. Clients rarely mean the empty
         // key.
         if path.key.is_empty() {
@@ -92,6 +93,10 @@ fn namespace_of(text: &str) -> Result<String> {
 
 /// Percent-decodes text, leaving `+` as is. Returns `None` if a `%` lacks two hex digits.
 pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
+    if !text.contains('%') {
+        return Some(text.into());
+    }
+
     let mut decoded = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::etag::EntityTags;
 use crate::extract::DataRequest;
 use crate::fill_lease::LeaseRequest;
+use crate::header_map::find;
 use crate::idempotency::Idempotency;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
@@ -128,7 +129,7 @@ impl KeyRequest {
 
     /// Fails with a redirect to the leader, if the client requested one and another node is the leader.
     fn check_route(&self, node: &ClusterNode, parts: &Parts) -> Result<(), KeyRejection> {
-        match parts.headers.get(ROUTE).map(HeaderValue::as_bytes) {
+        match find(&parts.headers, &ROUTE).map(HeaderValue::as_bytes) {
             None | Some(b"forward") => return Ok(()),
             Some(b"redirect") => {}
             Some(_) => return Err(bad_request("X-Quorate-Route must be forward or redirect").into()),

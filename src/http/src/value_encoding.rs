@@ -25,10 +25,10 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{ContentTypeError, content_of};
 use quorate_node::errors::{check_value_size, invalid_value};
 use quorate_state::command::Content;
-use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::collections::CollectionView;
+use crate::json_object::{JsonObject, field};
 
 const OCTET_STREAM: &str = "application/octet-stream";
 
@@ -90,22 +90,17 @@ pub fn json_value(raw: &RawValue) -> Result<(Bytes, Content)> {
 }
 
 /// The form in which the JSON view returns a value.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(crate) enum ValueView<'a> {
     /// A JSON string.
-    #[serde(rename = "value")]
     Text(&'a str),
     /// A JSON value other than a string.
-    #[serde(rename = "value")]
     Json(&'a RawValue),
     /// Bytes in base64.
-    #[serde(rename = "value_b64")]
     Base64(String),
     /// A hash as an object, a sorted set as an array of members with scores, and other collections as arrays.
-    #[serde(rename = "value")]
     Collection(CollectionView<'a>),
     /// A collection with all strings in base64, because at least one is not UTF-8.
-    #[serde(rename = "value_b64")]
     CollectionBase64(CollectionView<'a>),
 }
 
@@ -126,6 +121,17 @@ impl<'a> ValueView<'a> {
         match Self::new(bytes, content) {
             Self::Json(json) if compact(json.get()).as_bytes() != bytes => Self::text_or_base64(bytes),
             view => view,
+        }
+    }
+
+    /// Adds the field `value` or `value_b64`.
+    pub(crate) fn add_to(&self, object: &mut JsonObject<'_>) {
+        match self {
+            Self::Text(text) => object.value(field!("value"), *text),
+            Self::Json(json) => object.value(field!("value"), json),
+            Self::Base64(text) => object.value(field!("value_b64"), text.as_str()),
+            Self::Collection(collection) => object.value(field!("value"), collection),
+            Self::CollectionBase64(collection) => object.value(field!("value_b64"), collection),
         }
     }
 
@@ -195,7 +201,7 @@ mod tests {
     }
 
     fn view(bytes: &[u8], content: &Content) -> String {
-        serde_json::to_string(&ValueView::new(bytes, content)).unwrap()
+        crate::json_object::text_of(|object| ValueView::new(bytes, content).add_to(object))
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::IdempotencyKey;
@@ -25,19 +26,20 @@ use quorate_primitives::key::Key;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Condition, Get, IdempotentRequest, Reply};
 use quorate_state::map::{Entry, ValuePart};
-use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::shared_reads::{self, SharedResult};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
+use crate::json_object::field;
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth::{self, explain_refusal};
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
-use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
+use crate::response::{KeyResponse, NamespacedKey, ResponseMeta, json_text, object_text};
 use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, SHARED, VALUES};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
@@ -58,27 +60,6 @@ struct BatchBody<'a> {
 pub(crate) enum BatchOperation {
     Read(NamespacedKey, Read),
     Write(NamespacedKey, Command),
-}
-
-/// The result of one successful operation of a batch request.
-#[derive(Serialize)]
-struct Item<'a> {
-    status: u16,
-    #[serde(flatten)]
-    meta: ResponseMeta,
-    #[serde(flatten)]
-    body: Body<'a>,
-    #[serde(flatten)]
-    preview: Option<Preview>,
-}
-
-/// The result of a successful operation whose result may be stored.
-#[derive(Serialize)]
-struct MarkedItem<'a> {
-    #[serde(flatten)]
-    item: Item<'a>,
-    /// Whether every repetition of the batch gets this result.
-    stored: bool,
 }
 
 /// What the operations of one batch have in common.
@@ -140,7 +121,7 @@ impl BatchOperation {
 
 /// The result of an operation that a group has executed.
 struct Executed {
-    json: Box<RawValue>,
+    json: Vec<u8>,
     /// Whether the result is stored, if the operation is of the kind `RunKind::Stored`.
     is_stored: Option<bool>,
 }
@@ -149,16 +130,9 @@ struct Executed {
 type ItemResult = Result<Executed>;
 
 /// What a read with `?preview` returns instead of the value: its size and its first bytes.
-#[derive(Serialize)]
 struct Preview {
     size: u64,
     preview_b64: String,
-}
-
-/// The response body of `POST /v1/batch`.
-#[derive(Serialize)]
-struct Results {
-    results: Vec<Box<RawValue>>,
 }
 
 pub(super) fn routes() -> Vec<HttpRoute> {
@@ -262,11 +236,12 @@ fn respond(results: Vec<ItemResult>, idempotency: &Idempotency) -> ApiResult {
     for result in results {
         items.push(match result {
             Ok(executed) => executed.json,
-            Err(error) if idempotency.key.is_some() => to_raw_json(&Problem::marked(&error, false))?,
+            Err(error) if idempotency.key.is_some() => json_text(&Problem::marked(&error, false))?,
             Err(error) => problem(&error)?,
         });
     }
-    idempotency::marked(json(&Results { results: items }), has_stored && !has_unstored)
+    let response = response::object(HeaderMap::new(), |object| object.json_array(field!("results"), &items));
+    idempotency::marked(response, has_stored && !has_unstored)
 }
 
 /// Executes the operations at the `pending` positions.
@@ -532,7 +507,7 @@ async fn execute_reads(
             }
             Ok(Ok(found)) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
             Ok(Err(error)) => Err(error.without_outcome()),
-            Err(reason) => to_raw_json(&Problem::send_alone(reason)),
+            Err(reason) => json_text(&Problem::send_alone(reason)),
         };
 
         results.push(item.map(|json| Executed { json, is_stored: None }));
@@ -564,10 +539,8 @@ fn stored_item(app: &AppState, operation: &BatchOperation, mut written: WriteOk)
         _ => response::from_write(operation.target(), &operation.command(), &written),
     };
     let json = match response {
-        Ok(KeyResponse { status, body }) => {
-            to_raw_json(&MarkedItem { item: Item { status: status.as_u16(), meta, body, preview }, stored })
-        }
-        Err(error) => to_raw_json(&Problem::marked(&error, stored)),
+        Ok(response) => success(meta, &response, preview, Some(stored)),
+        Err(error) => json_text(&Problem::marked(&error, stored)),
     };
     Ok(Executed { json: json?, is_stored: Some(stored) })
 }
@@ -577,37 +550,42 @@ pub(crate) fn read_item(
     target: &NamespacedKey,
     meta: ResponseMeta,
     entry: Option<&Entry>,
-) -> Result<Box<RawValue>> {
+) -> Result<Vec<u8>> {
     item(meta, response::from_read(target, &meta, entry), None)
 }
 
-pub(crate) fn write_item(
-    target: &NamespacedKey,
-    command: &Command,
-    written: &WriteOk,
-) -> Result<Box<RawValue>> {
+pub(crate) fn write_item(target: &NamespacedKey, command: &Command, written: &WriteOk) -> Result<Vec<u8>> {
     item(ResponseMeta::from_write(written), response::from_write(target, command, written), None)
 }
 
-fn item(
-    meta: ResponseMeta,
-    response: Result<KeyResponse<'_>>,
-    preview: Option<Preview>,
-) -> Result<Box<RawValue>> {
+fn item(meta: ResponseMeta, response: Result<KeyResponse<'_>>, preview: Option<Preview>) -> Result<Vec<u8>> {
     match response {
-        Ok(KeyResponse { status, body }) => {
-            to_raw_json(&Item { status: status.as_u16(), meta, body, preview })
-        }
+        Ok(response) => success(meta, &response, preview, None),
         Err(error) => problem(&error),
     }
 }
 
-fn problem(error: &Error) -> Result<Box<RawValue>> {
-    to_raw_json(&Problem::from_error(error, None))
+fn problem(error: &Error) -> Result<Vec<u8>> {
+    json_text(&Problem::from_error(error, None))
 }
 
-fn to_raw_json<T: Serialize>(result: &T) -> Result<Box<RawValue>> {
-    to_raw_value(result).map_err(|error| {
-        Error::unknown(ErrorKind::Internal, format!("failed to serialise a result: {error}"))
+/// `stored` says whether every repetition of the batch gets this result, if the result may be stored.
+fn success(
+    meta: ResponseMeta,
+    KeyResponse { status, body }: &KeyResponse<'_>,
+    preview: Option<Preview>,
+    stored: Option<bool>,
+) -> Result<Vec<u8>> {
+    object_text(body.value_bytes(), |object| {
+        object.number(field!("status"), status.as_u16().into());
+        meta.add_to(object);
+        body.add_to(object);
+        if let Some(Preview { size, preview_b64 }) = preview {
+            object.number(field!("size"), size);
+            object.value(field!("preview_b64"), preview_b64.as_str());
+        }
+        if let Some(stored) = stored {
+            object.flag(field!("stored"), stored);
+        }
     })
 }

@@ -1,14 +1,13 @@
 //! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use quorate_api::error::ErrorKind::{Miss, NotANumber};
 use quorate_primitives::blocking;
 
 use crate::extract::RequestBody;
 use crate::key_request::{KeyRead, KeyWrite, ReadOutcome, read_key};
 use crate::problem::ApiResult;
-use crate::response::{ResponseMeta, hit_headers, json_with};
+use crate::response::{ResponseMeta, hit_headers};
 use crate::route::HttpRoute;
 use crate::route::RouteAccess::Keys;
 use crate::route::headers::{GROUP_HEADERS, HIT_HEADERS, WRITTEN_HEADERS};
@@ -64,7 +63,7 @@ async fn get(State(app): State<AppState>, read: KeyRead) -> ApiResult {
     blocking::compute_if(response::is_heavy(&found.entry), move || -> ApiResult {
         let response = response::from_read(&target, &ResponseMeta::from_read(&found), found.entry.as_ref())?;
         let headers = found.entry.as_ref().map(|entry| hit_headers(&found, entry, lease));
-        json_with(StatusCode::OK, headers.unwrap_or_default(), &response.body)
+        response.with_headers(headers.unwrap_or_default())
     })
     .await
 }

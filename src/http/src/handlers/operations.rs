@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::AppState;
 use crate::extract::{AdminRequest, OperationPath};
+use crate::header_map::ascii;
 use crate::problem::ApiResult;
-use crate::response::{ascii, json};
+use crate::response::json;
 use crate::route::RouteAccess::Admin;
 use crate::route::headers::LOCATION;
 use crate::route::parameters::WAIT;
@@ -74,7 +75,7 @@ pub(super) async fn operation_response(
         OperationState::Running | OperationState::Done => StatusCode::ACCEPTED,
         OperationState::Failed => return Err(operation_error(&operation).into()),
     };
-    let location = ascii(format!("/v1/operations/{}", operation.id));
+    let location = ascii(format!("/v1/operations/{}", operation.id).as_bytes());
     Ok((status, [(header::LOCATION, location)], json(&operation)?).into_response())
 }
 

@@ -4,37 +4,27 @@
 //! page. Each page is read at the requested consistency level, but the pages do not form a snapshot.
 
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
-use axum::response::IntoResponse;
+use axum::http::Uri;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
 use quorate_api::error::{Error, Result};
 use quorate_auth::KeyAccess;
 use quorate_node::{Consistency, Scan, ScanPage, Scope};
 use quorate_primitives::blocking;
-use serde::Serialize;
 
 use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath};
+use crate::json_object::{field, write_object};
 use crate::key_path::explain_namespaces;
 use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use crate::problem::{ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
-use crate::response::{EntryDetails, EntryRow, freshness_headers, is_heavy, json};
+use crate::response::{self, add_entry, add_key, freshness_headers, is_heavy};
 use crate::route::parameters::{CONSISTENCY, CURSOR, LIMIT, PREFIX, VALUES};
 use crate::route::{HttpRoute, RouteAccess, headers};
 
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
-
-/// The response body of a key scan (`GET /v1/kv/{ns}`).
-#[derive(Serialize)]
-struct ScanBody<'a> {
-    ns: &'a str,
-    entries: Vec<EntryRow<'a>>,
-    /// Where the next page begins, or `null` if this is the last one.
-    cursor: Option<String>,
-}
 
 pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
@@ -76,15 +66,24 @@ async fn scan(
 }
 
 fn page_response(namespace: &str, page: &ScanPage, consistency: Consistency) -> ApiResult {
-    let rows = page.found.iter().zip(&page.times_ms).map(|((key, entry), &time_ms)| EntryRow {
-        key: key.user_key(),
-        details: entry.as_ref().map(|entry| EntryDetails::new(entry, time_ms)),
-    });
+    response::object(freshness_headers(consistency, page.staleness_ms), |object| {
+        object.value(field!("ns"), namespace);
+        object.array(
+            field!("entries"),
+            page.found.iter().zip(&page.times_ms),
+            |out, ((key, entry), &time_ms)| {
+                write_object(out, |row| {
+                    add_key(row, key.user_key());
+                    if let Some(entry) = entry {
+                        add_entry(row, entry, time_ms);
+                    }
+                })
+            },
+        );
 
-    // Position 0 is the start of a scan, and as `next` it means that the scan is complete.
-    let cursor = (page.next != 0).then(|| encode_cursor(page.next));
-    let body = ScanBody { ns: namespace, entries: rows.collect(), cursor };
-    Ok((StatusCode::OK, freshness_headers(consistency, page.staleness_ms), json(&body)?).into_response())
+        // Position 0 is the start of a scan, and as `next` it means that the scan is complete.
+        object.value(field!("cursor"), &(page.next != 0).then(|| encode_cursor(page.next)));
+    })
 }
 
 fn limit(query: &Query) -> Result<usize> {

@@ -6,7 +6,7 @@
 //! fencing token. If the lock no longer has that token, neither list executes.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, KeyAccess};
@@ -15,16 +15,17 @@ use quorate_node::{Fence, WriteOk};
 use quorate_primitives::GroupId;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Branch, Command, Condition, FailedOperation, Get, Rejection, Reply};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
+use crate::json_object::field;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
-use crate::response::{NamespacedKey, ResponseMeta, json};
+use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::{FENCE, FENCE_NAMESPACE};
 use crate::route::{HttpRoute, RouteAccess};
@@ -57,17 +58,6 @@ struct Comparison {
     version: Option<u64>,
     #[serde(default, deserialize_with = "non_null")]
     present: Option<bool>,
-}
-
-/// The response body of an HTTP transaction.
-#[derive(Serialize)]
-struct TxnResponse {
-    /// Whether all comparisons were true, so that `then` was executed.
-    succeeded: bool,
-    group: GroupId,
-    /// The time of the transaction.
-    time_ms: GroupTime,
-    results: Vec<Box<RawValue>>,
 }
 
 pub(super) fn routes() -> Vec<HttpRoute> {
@@ -227,8 +217,13 @@ fn respond(
         Reply::Found(entry) => batch::read_item(target, meta, entry.as_deref()),
         reply => batch::write_item(target, command, &WriteOk::new(group, time_ms, reply)),
     });
-    let body = TxnResponse { succeeded, group, time_ms, results: results.collect::<Result<_>>()? };
-    Ok((StatusCode::OK, meta.headers(), json(&body)?).into_response())
+    let results: Vec<_> = results.collect::<Result<_>>()?;
+    response::object(meta.headers(), |object| {
+        object.flag(field!("succeeded"), succeeded);
+        object.number(field!("group"), group.into());
+        object.number(field!("time_ms"), time_ms.as_ms());
+        object.json_array(field!("results"), &results);
+    })
 }
 
 /// Returns the error that the failed operation of `branch` would get on its own, and names the operation.

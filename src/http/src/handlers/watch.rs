@@ -20,7 +20,6 @@ use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
-use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::Invalidation;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
@@ -29,10 +28,11 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath};
+use crate::json_object::{field, write_object};
 use crate::limits::WATCH_ENDS_WITHIN;
 use crate::problem::{ApiResult, Problem, in_namespace};
 use crate::query_string::Query;
-use crate::response::{EntryDetails, EntryRow};
+use crate::response::{add_entry, add_key};
 use crate::route::parameters::{AFTER, ONE_KEY, PREFIX, PROGRESS, STREAM_DURATION, VALUES};
 use crate::route::{HttpRoute, RouteAccess, Schema, parameters};
 
@@ -47,21 +47,6 @@ const HEADERS: [(HeaderName, &str); 3] = [
     (header::CACHE_CONTROL, "no-store, no-transform"),
     (HeaderName::from_static("x-accel-buffering"), "no"),
 ];
-
-/// The data of an event about one key.
-#[derive(Debug, Serialize)]
-struct ChangedKey<'a> {
-    #[serde(flatten)]
-    row: EntryRow<'a>,
-    /// The key's version, unless the event's entry details already include it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
-    /// The time of the change in the key's group.
-    time_ms: GroupTime,
-    /// Whether the value was left out because of its size.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    large: bool,
-}
 
 /// The data of an `invalidate` event, which covers all keys in some slots, or those with a prefix or tag.
 #[derive(Debug, Serialize)]
@@ -375,8 +360,16 @@ fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange, shows_tags: bool
             return Ok(());
         }
     };
-    let details = delivered.entry.as_ref().map(|entry| EntryDetails::new(entry, delivered.time_ms));
-    let version = details.is_none().then_some(*version);
-    let row = EntryRow { key: key.user_key(), details };
-    serde_json::to_writer(out, &ChangedKey { row, version, time_ms: *time_ms, large: delivered.is_large })
+    write_object(out, |object| {
+        add_key(object, key.user_key());
+        match &delivered.entry {
+            Some(entry) => add_entry(object, entry, delivered.time_ms),
+            None => object.number(field!("version"), *version),
+        }
+        object.number(field!("time_ms"), time_ms.as_ms());
+        // The value was left out because of its size.
+        if delivered.is_large {
+            object.flag(field!("large"), true);
+        }
+    })
 }

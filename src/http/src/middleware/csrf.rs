@@ -88,8 +88,8 @@ pub(crate) fn check(request: &Request, is_read: bool, allowed: Option<&AllowedHo
 /// Returns whether a read may take a fill lease (`?fill`, the exclusive right to fetch a missing key). That
 /// makes other clients wait, so the read counts as a write.
 pub(crate) fn takes_lease(request: &Request) -> bool {
-    let mut names =
-        request.uri().query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+    let Some(query) = request.uri().query() else { return false };
+    let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
     names.any(|name| crate::key_path::decode(name).is_some_and(|name| name == b"fill"))
 }
 

@@ -28,9 +28,9 @@ use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_req
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 
+use crate::header_map::{find, hexadecimal};
 use crate::idempotency::IDEMPOTENCY_KEY;
 use crate::metrics::{HttpMetrics, MeasuredOperation};
-use crate::response::ascii;
 use crate::{audit, etag, problem};
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
@@ -83,7 +83,7 @@ impl InstrumentedRouter {
 
         // Without an idempotency key, a late write could repeat one that the client has sent elsewhere.
         let attending =
-            self.node.as_ref().filter(|_| !is_read && !request.headers().contains_key(IDEMPOTENCY_KEY));
+            self.node.as_ref().filter(|_| !is_read && find(request.headers(), &IDEMPOTENCY_KEY).is_none());
 
         let handler = async {
             match checked {
@@ -160,8 +160,8 @@ struct RequestId(HeaderValue);
 
 impl RequestId {
     fn from_headers(headers: &HeaderMap) -> Self {
-        let given = headers.get(REQUEST_ID).filter(|id| id.to_str().is_ok_and(is_valid_request_id));
-        Self(given.cloned().unwrap_or_else(|| ascii(format!("{:016x}", quorate_runtime::random::bits64()))))
+        let given = find(headers, &REQUEST_ID).filter(|id| id.to_str().is_ok_and(is_valid_request_id));
+        Self(given.cloned().unwrap_or_else(|| hexadecimal(quorate_runtime::random::bits64())))
     }
 
     fn as_str(&self) -> &str {

@@ -2,8 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use entry::{EntryBody, Name};
-pub(crate) use entry::{EntryDetails, EntryRow};
+pub(crate) use entry::{add_entry, add_key};
 pub use entry::{entry_json, write_exported};
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
@@ -20,6 +19,8 @@ use serde::Serialize;
 
 use crate::etag;
 use crate::fill_lease::FILL;
+use crate::header_map::numbered;
+use crate::json_object::{JsonObject, field, write_object};
 use crate::problem::ApiResult;
 
 const GROUP: HeaderName = HeaderName::from_static("x-quorate-group");
@@ -30,7 +31,7 @@ const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Initial capacity of a JSON response buffer. Most responses fit without reallocation.
-const JSON_INITIAL_CAPACITY: usize = 512;
+const JSON_INITIAL_CAPACITY: usize = 384;
 /// Initial capacity of a header map, including the request id and the headers that hyper adds.
 const HEADERS_INITIAL_CAPACITY: usize = 12;
 
@@ -42,13 +43,12 @@ pub(crate) struct NamespacedKey {
 }
 
 /// Response metadata: the group that served the request, its group time, and the consistency level.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ResponseMeta {
     group: GroupId,
     time_ms: GroupTime,
     consistency: Consistency,
     /// How old the data of a non-linearizable read may be, if that is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
     staleness_ms: Option<u64>,
 }
 
@@ -60,11 +60,11 @@ pub(crate) struct KeyResponse<'a> {
 }
 
 /// The JSON body of a successful key operation.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
+#[derive(Debug)]
 pub(crate) enum Body<'a> {
-    Entry(EntryBody<'a>),
-    Written(WrittenBody<'a>),
+    /// An entry, and the time at which it was read.
+    Entry(&'a NamespacedKey, &'a Entry, GroupTime),
+    Written(&'a NamespacedKey, WrittenBody),
     Deleted {
         /// Whether the key existed.
         deleted: bool,
@@ -74,24 +74,59 @@ pub(crate) enum Body<'a> {
 }
 
 /// The state of a key after a write.
-#[derive(Debug, Serialize)]
-pub(crate) struct WrittenBody<'a> {
-    #[serde(flatten)]
-    name: Name<'a>,
+#[derive(Debug)]
+pub(crate) struct WrittenBody {
     version: u64,
     expires_in_ms: Option<u64>,
     created: bool,
     /// The new value, for `incr`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<i64>,
     /// The length of the value in bytes, for `append`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     len: Option<u64>,
 }
 
+impl Body<'_> {
+    pub(crate) fn add_to(&self, object: &mut JsonObject<'_>) {
+        match self {
+            Self::Entry(target, entry, time_ms) => {
+                target.add_to(object);
+                add_entry(object, entry, *time_ms);
+            }
+            Self::Written(target, written) => {
+                target.add_to(object);
+                written.add_to(object);
+            }
+            Self::Deleted { deleted, version } => {
+                object.flag(field!("deleted"), *deleted);
+                object.number(field!("version"), *version);
+            }
+        }
+    }
+
+    /// Returns the size of the value, as an estimate of what the JSON takes beyond that of a small entry.
+    pub(crate) fn value_bytes(&self) -> usize {
+        if let Self::Entry(_, entry, _) = self { entry.value.len() } else { 0 }
+    }
+}
+
+impl WrittenBody {
+    fn add_to(&self, object: &mut JsonObject<'_>) {
+        object.number(field!("version"), self.version);
+        object.number_or_null(field!("expires_in_ms"), self.expires_in_ms);
+        object.flag(field!("created"), self.created);
+        if let Some(value) = &self.value {
+            object.value(field!("value"), value);
+        }
+        if let Some(len) = self.len {
+            object.number(field!("len"), len);
+        }
+    }
+}
+
 impl NamespacedKey {
-    fn name(&self) -> Name<'_> {
-        Name { ns: &self.namespace, key: self.key.user_key() }
+    fn add_to(&self, object: &mut JsonObject<'_>) {
+        object.value(field!("ns"), self.namespace.as_str());
+        add_key(object, self.key.user_key());
     }
 }
 
@@ -105,6 +140,16 @@ impl ResponseMeta {
     pub(crate) fn from_write(write: &WriteOk) -> Self {
         let WriteOk { group, time_ms, .. } = *write;
         Self { group, time_ms, consistency: Consistency::Linearizable, staleness_ms: None }
+    }
+
+    /// Adds the metadata as fields, for a result in a batch.
+    pub(crate) fn add_to(&self, object: &mut JsonObject<'_>) {
+        object.number(field!("group"), self.group.into());
+        object.number(field!("time_ms"), self.time_ms.as_ms());
+        object.value(field!("consistency"), self.consistency.name());
+        if let Some(staleness_ms) = self.staleness_ms {
+            object.number(field!("staleness_ms"), staleness_ms);
+        }
     }
 
     pub(crate) fn headers(&self) -> HeaderMap {
@@ -130,14 +175,19 @@ impl KeyResponse<'_> {
         if let Some(version) = self.version() {
             headers.insert(header::ETAG, etag::from_version(version));
         }
-        json_with(self.status, headers, &self.body)
+        self.with_headers(headers)
+    }
+
+    pub(crate) fn with_headers(self, headers: HeaderMap) -> ApiResult {
+        let text = object_text(self.body.value_bytes(), |object| self.body.add_to(object))?;
+        Ok(json_response(self.status, headers, text))
     }
 
     /// Returns the version of the entry, or `None` after a deletion.
     fn version(&self) -> Option<u64> {
         match &self.body {
-            Body::Entry(entry) => Some(entry.details.version),
-            Body::Written(written) => Some(written.version),
+            Body::Entry(_, entry, _) => Some(entry.version),
+            Body::Written(_, written) => Some(written.version),
             Body::Deleted { .. } => None,
         }
     }
@@ -153,8 +203,7 @@ pub(crate) fn from_read<'a>(
     entry: Option<&'a Entry>,
 ) -> Result<KeyResponse<'a>> {
     let entry = entry.ok_or_else(|| miss(meta.group).without_outcome())?;
-    let body =
-        Body::Entry(EntryBody { name: target.name(), details: EntryDetails::new(entry, meta.time_ms) });
+    let body = Body::Entry(target, entry, meta.time_ms);
     Ok(KeyResponse { status: StatusCode::OK, body })
 }
 
@@ -202,14 +251,16 @@ fn from_written<'a>(
         Command::Append(_) => (StatusCode::OK, None, Some(written.len)),
         _ => (StatusCode::OK, None, None),
     };
-    let body = Body::Written(WrittenBody {
-        name: target.name(),
-        version: written.version,
-        expires_in_ms: remaining_ms(written.expiry_time, time_ms),
-        created: written.created,
-        value,
-        len,
-    });
+    let body = Body::Written(
+        target,
+        WrittenBody {
+            version: written.version,
+            expires_in_ms: remaining_ms(written.expiry_time, time_ms),
+            created: written.created,
+            value,
+            len,
+        },
+    );
     KeyResponse { status, body }
 }
 
@@ -252,15 +303,11 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> Hea
     let status = match remaining_ms(entry.expiry_time, read.time_ms) {
         // Only a value that came from the origin and was not stored has no version.
         _ if entry.version == 0 => HeaderValue::from_static("quorate; fwd=miss"),
-        Some(left_ms) => ascii(format!("quorate; hit; ttl={}", left_ms / 1000)),
+        Some(left_ms) => numbered("quorate; hit; ttl=", left_ms / 1000, ""),
         None => HeaderValue::from_static("quorate; hit"),
     };
     headers.insert(CACHE_STATUS, status);
     headers
-}
-
-pub(crate) fn ascii(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).expect("server-generated header values are ASCII")
 }
 
 /// Returns whether serialising these entries would stall the event loop.
@@ -268,26 +315,44 @@ pub(crate) fn is_heavy<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> bool
     entries.into_iter().map(Entry::work_bytes).sum::<usize>() > HEAVY_READ_BYTES
 }
 
-pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap, body: &T) -> ApiResult {
-    headers.insert(header::CONTENT_TYPE, JSON);
-    let mut response = Response::new(to_json(body)?.into());
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    Ok(response)
+pub(crate) fn json_with<T: Serialize>(status: StatusCode, headers: HeaderMap, body: &T) -> ApiResult {
+    Ok(json_response(status, headers, json_text(body)?))
 }
 
 pub(crate) fn json<T: Serialize>(body: &T) -> ApiResult {
-    Ok(([(header::CONTENT_TYPE, JSON)], to_json(body)?).into_response())
+    json_with(StatusCode::OK, HeaderMap::new(), body)
 }
 
-fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {
-    let mut text = Vec::with_capacity(JSON_INITIAL_CAPACITY);
-    serde_json::to_writer(&mut text, body).map_err(|error| {
-        Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
-    })?;
+/// Builds a response with the status 200 from the fields that `fill` adds.
+pub(crate) fn object(headers: HeaderMap, fill: impl FnOnce(&mut JsonObject<'_>)) -> ApiResult {
+    Ok(json_response(StatusCode::OK, headers, object_text(0, fill)?))
+}
 
+pub(crate) fn json_text<T: Serialize>(body: &T) -> Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(JSON_INITIAL_CAPACITY);
+    serde_json::to_writer(&mut text, body).map_err(|error| not_serialised(&error))?;
+    Ok(text)
+}
+
+/// Returns the text of an object, which has a value of about `value_bytes`.
+pub(crate) fn object_text(value_bytes: usize, fill: impl FnOnce(&mut JsonObject<'_>)) -> Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(JSON_INITIAL_CAPACITY + value_bytes);
+    write_object(&mut text, fill).map_err(|error| not_serialised(&error))?;
+    Ok(text)
+}
+
+fn not_serialised(error: &serde_json::Error) -> Error {
+    Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
+}
+
+fn json_response(status: StatusCode, mut headers: HeaderMap, mut text: Vec<u8>) -> Response {
     // Without a final newline, a shell prints its prompt on the same line as the output of curl.
     text.push(b'\n');
-    Ok(text)
+    headers.insert(header::CONTENT_TYPE, JSON);
+
+    let mut response = Response::new(text.into());
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    response
 }
 
 mod entry;

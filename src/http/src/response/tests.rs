@@ -66,8 +66,12 @@ fn delete() -> Command {
     Command::Delete(Delete { key: namespaced_key(b"k").key, condition: Condition::None })
 }
 
+fn parsed(fill: impl FnOnce(&mut JsonObject<'_>)) -> Value {
+    serde_json::from_slice(&object_text(0, fill).unwrap()).unwrap()
+}
+
 fn body(response: &KeyResponse<'_>) -> Value {
-    serde_json::from_slice(&serde_json::to_vec(&response.body).unwrap()).unwrap()
+    parsed(|object| response.body.add_to(object))
 }
 
 #[test]
@@ -119,10 +123,10 @@ fn hit_has_metadata_headers() {
 
 #[test]
 fn batch_result_has_metadata_fields() {
-    let of_read = serde_json::to_value(ResponseMeta::from_read(&read(None))).unwrap();
+    let of_read = parsed(|object| ResponseMeta::from_read(&read(None)).add_to(object));
     let expected = json!({"group": 5, "time_ms": 11_000, "consistency": "local", "staleness_ms": 12});
     assert_eq!(of_read, expected);
-    let of_write = serde_json::to_value(ResponseMeta::from_write(&write(written(true, None)))).unwrap();
+    let of_write = parsed(|object| ResponseMeta::from_write(&write(written(true, None))).add_to(object));
     assert_eq!(of_write, json!({"group": 5, "time_ms": 10_000, "consistency": "linearizable"}));
 }
 
