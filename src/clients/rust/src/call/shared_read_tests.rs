@@ -1,5 +1,10 @@
 //! Tests of reads that share a request. They run in virtual time.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake};
+
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::json;
@@ -161,10 +166,29 @@ async fn dropped_caller_does_not_strand_the_others() {
     assert_eq!(busy.timeline(), "a@1x2");
 }
 
+/// On several threads, the dropped caller may be the only one that would have acted on the latest wake-up.
+#[tokio::test(start_paused = true)]
+async fn dropped_caller_wakes_the_others() {
+    struct Flag(AtomicBool);
+    impl Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    let busy = Busy::start(&["a"], echo).await;
+    let is_woken = Arc::new(Flag(AtomicBool::new(false)));
+    let mut other = pin!(get(&busy.client, "x"));
+    assert!(other.as_mut().poll(&mut Context::from_waker(&is_woken.clone().into())).is_pending());
+
+    assert!(get(&busy.client, "y").now_or_never().is_none());
+    assert!(is_woken.0.load(Ordering::Relaxed));
+}
+
 #[tokio::test(start_paused = true)]
 async fn request_ends_with_its_last_caller() {
     let busy = Busy::start(&["a", "b"], |_, _| Reply::Silence).await;
-    assert!(futures_util::FutureExt::now_or_never(get_all(&busy.client, &["x", "y"])).is_none());
+    assert!(get_all(&busy.client, &["x", "y"]).now_or_never().is_none());
     timeout(MS * 5, get_all(&busy.client, &["x", "y"])).await.unwrap_err();
 
     // The request would have been hedged by now, and would still count as in flight.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, Either, WeakShared};
+use futures_util::task::AtomicWaker;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
@@ -93,6 +94,8 @@ struct Gathering {
     runtime: runtime::Id,
     readers: Vec<Reader>,
     request: WeakShared<BoxFuture<'static, ()>>,
+    /// Wakes all callers of the request.
+    waker: Arc<AtomicWaker>,
     departure: oneshot::Sender<(Vec<Reader>, InFlight)>,
 }
 
@@ -113,10 +116,14 @@ struct InFlight {
     key: LaneKey,
 }
 
+/// Wakes the other callers of a request when one leaves. A caller that is woken while another thread polls
+/// the request relies on that thread to poll it again.
+struct WakeOnDrop(Arc<AtomicWaker>);
+
 /// How a read is sent.
 enum Admission {
     Alone(InFlight),
-    Joined(SharedRequest, oneshot::Receiver<ReadResult>),
+    Joined(SharedRequest, oneshot::Receiver<ReadResult>, WakeOnDrop),
 }
 
 /// One read of a key.
@@ -157,7 +164,7 @@ impl Client {
 
         let (_in_flight, time_left) = match self.admit(&read, timeout) {
             Admission::Alone(in_flight) => (Some(in_flight), timeout),
-            Admission::Joined(request, receiver) => {
+            Admission::Joined(request, receiver, _wake_others) => {
                 let received = match future::select(receiver, request).await {
                     Either::Left((received, _)) => received,
                     Either::Right(((), receiver)) => receiver.await,
@@ -218,7 +225,7 @@ impl Client {
         });
 
         let (sender, receiver) = oneshot::channel();
-        let Gathering { id, readers, .. } = lane.gathering.insert(gathering);
+        let Gathering { id, readers, waker, .. } = lane.gathering.insert(gathering);
         readers.push(Reader {
             namespace: self.namespace.clone(),
             operation: Operation::get(read.key),
@@ -227,11 +234,11 @@ impl Client {
             result: Some(sender),
         });
 
-        let (id, is_full) = (*id, readers.len() == READS_MAX);
+        let (id, is_full, waker) = (*id, readers.len() == READS_MAX, waker.clone());
         if is_full {
             depart(&self.shared, state, &key, Some(id));
         }
-        Admission::Joined(request, receiver)
+        Admission::Joined(request, receiver, WakeOnDrop(waker))
     }
 
     fn begin_gathering(&self, id: u64, key: LaneKey, first: &Read<'_>) -> (SharedRequest, Gathering) {
@@ -251,10 +258,17 @@ impl Client {
             }
         };
 
-        let request = send.boxed().shared();
+        let (mut send, waker) = (send.boxed(), Arc::new(AtomicWaker::new()));
+        let registered = waker.clone();
+        let request = future::poll_fn(move |context| {
+            registered.register(context.waker());
+            send.poll_unpin(context)
+        });
+
+        let request = request.boxed().shared();
         let weak = request.downgrade().expect("the request has not been polled");
         let runtime = Handle::current().id();
-        (request, Gathering { id, runtime, readers: Vec::new(), request: weak, departure })
+        (request, Gathering { id, runtime, readers: Vec::new(), request: weak, waker, departure })
     }
 
     /// Makes one call for the readers, and gives them their results.
@@ -353,6 +367,12 @@ impl Reader {
         if let Some(sender) = self.result.take() {
             drop(sender.send(result));
         }
+    }
+}
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.wake();
     }
 }
 
