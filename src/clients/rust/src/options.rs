@@ -29,9 +29,9 @@ pub struct ClientOptions {
     /// The time for adding or removing a voter. The default is 60 s.
     pub membership_timeout: Duration,
     /// The silence after which a call *hedges*: it sends another attempt without waiting for the earlier
-    /// ones to fail. With `None`, it is 300 ms, and 80 ms for a call's first hedge while the recent calls were
-    /// quick. A delay that is set here stays fixed. Raise it if the round trip to the cluster is longer than
-    /// 100 ms.
+    /// ones to fail. With `None`, it is 300 ms, and 80 ms for a call's first hedge while the recent calls
+    /// were quick. A delay that is set here stays fixed. Raise it if the round trip to the cluster is longer
+    /// than 100 ms.
     pub hedge_delay: Option<Duration>,
     /// The most connections to one endpoint, which is one address of a node. Further attempts queue. Watches,
     /// waits for locks and keys, renewals, releases and probes neither count nor queue. The default is 64.

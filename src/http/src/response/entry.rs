@@ -18,7 +18,7 @@ pub(crate) fn add_key(object: &mut JsonObject<'_>, key: &[u8]) {
     }
 }
 
-/// Adds an entry without its key. `time_ms` is the time of the read, from which the remaining TTL is computed.
+/// Adds an entry without its key. Its remaining TTL counts from `time_ms`, the time of the read.
 pub(crate) fn add_entry(object: &mut JsonObject<'_>, entry: &Entry, time_ms: GroupTime) {
     add_type(object, entry);
     add_value(object, entry, &ValueView::new(&entry.value, &entry.content));

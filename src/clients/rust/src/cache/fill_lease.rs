@@ -281,7 +281,9 @@ impl Drop for LeaseSet {
 
         let releases = self.grants.operations(|| FillAction::Release);
         if !releases.is_empty() {
-            releases.iter().for_each(|release| self.grants.drop_flight(release));
+            for release in &releases {
+                self.grants.drop_flight(release);
+            }
             let client = self.grants.client.clone();
             let release = async move { drop(fill_requests::send(&client, &releases).await) };
             self.grants.client.shared.releases.spawn(release);
@@ -311,7 +313,9 @@ impl Grants {
                 }
             }
         }
-        renewals.iter().for_each(|renewal| self.drop_flight(renewal));
+        for renewal in &renewals {
+            self.drop_flight(renewal);
+        }
     }
 
     /// Returns an operation for each lease that has not ended.

@@ -157,7 +157,9 @@ async fn call_batch(
         }
 
         // A final result stays, because the repetition of a fill finds that its lease has ended.
-        latest.iter_mut().for_each(|result| result.endpoint.clone_from(&endpoint));
+        for result in &mut latest {
+            result.endpoint.clone_from(&endpoint);
+        }
         for (later, earlier) in latest.iter_mut().zip(merged).filter(|(_, earlier)| !earlier.is_transient()) {
             *later = earlier;
         }

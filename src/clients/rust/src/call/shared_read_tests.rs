@@ -108,7 +108,11 @@ async fn gathered_reads_leave_when_the_batch_is_full_or_a_request_ends() {
     let keys = keys(130);
     assert_eq!(join_all(keys.iter().map(|key| get(&busy.client, key))).await, keys);
 
-    let end_blockers = async { busy.blockers.iter().for_each(JoinHandle::abort) };
+    let end_blockers = async {
+        for blocker in &busy.blockers {
+            blocker.abort();
+        }
+    };
     tokio::join!(biased; get_all(&busy.client, &["x", "y"]), end_blockers);
     assert_eq!(get(&busy.client, "k").await, "alone");
     assert_eq!(busy.timeline(), "a@0x128 a@1x2 a@11x2 a@21");

@@ -298,7 +298,9 @@ impl Client {
             }
             // The call has retried for as long as it could. Any other failure may concern only the batch.
             Err(error) if error.is_temporary() => {
-                readers.iter_mut().for_each(|reader| reader.end(Err(error.clone())));
+                for reader in &mut readers {
+                    reader.end(Err(error.clone()));
+                }
             }
             Err(ClientError::Rejected(problem)) if problem.status == 400 => {
                 self.shared.reads.0.lock().paused_until = Some(after(SHARING_PAUSE));
