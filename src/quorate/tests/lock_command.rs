@@ -79,7 +79,9 @@ impl Drop for Job {
 }
 
 fn lock(endpoint: impl ToString) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    // Tests that run under `nohup` or in the background would pass on ignored signals.
+    let mut command = Command::new("env");
+    command.args(["--default-signal", env!("CARGO_BIN_EXE_quorate")]);
     command.args(["lock", "job", "--endpoint", &endpoint.to_string()]);
     command
 }
