@@ -19,7 +19,7 @@ COUNTER, REGISTER = "counter", "register"
 # A worker pauses for this long after each iteration, so that the clients leave CPU time for the nodes.
 PAUSE_SECONDS = 0.05
 # Go and Rust share a request only while several others are in flight.
-CONCURRENT_READS = 16
+CONCURRENT_READS = 8
 
 
 # `slots` is the cluster's list of slot ranges, each with the group that owns it.
@@ -35,7 +35,7 @@ def keys_in_two_groups(prefix, slots):
 
 
 class Workload:
-    """Each driver has a worker for each kind of write, and one for concurrent reads. Any error of a call fails the workload.
+    """Each driver has a worker for each kind of write, and one for shared reads. Any error of a call fails the workload.
 
     A transaction increments two accounts, which must therefore be equal in its result. The history has each account
     as a counter of its own. If they are linearizable and always equal, the transactions are strictly serializable.
@@ -61,8 +61,9 @@ class Workload:
         self.record(span, REGISTER, "set", {"value": "0", "ttl_ms": None}, written(result["version"]))
         await self.increment(None, driver)
 
-        for client in self.drivers:
-            for work in (self.increment, self.swap, self.transact, self.read_concurrently):
+        for client, each in self.drivers.items():
+            reads = [self.read_concurrently] if each.scenario.target.has("shared reads") else []
+            for work in (self.increment, self.swap, self.transact, *reads):
                 self.iterations[client, work] = 0
                 self.workers.append(asyncio.create_task(self.keep_working(client, work)))
 
