@@ -206,6 +206,15 @@ async fn batch(
         }
     }
 
+    // A node that can serve none of the shared reads must not look healthy, or the client keeps using it.
+    let lacks_leader =
+        |result: &ItemResult| result.as_ref().is_err_and(|error| error.kind == ErrorKind::NoLeader);
+    if is_shared
+        && results.values().all(lacks_leader)
+        && let Some((_, Err(error))) = results.pop_first()
+    {
+        return Err(error.into());
+    }
     respond(results.into_values().collect(), &idempotency)
 }
 

@@ -3,7 +3,7 @@
 //! Each read has the result of a `GET`. If it cannot, or if it would delay the others, its result tells the
 //! client to *send it alone*.
 
-use quorate_api::error::Result;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_cluster::ClusterNode;
 use quorate_node::{Read, ReadOk};
 use quorate_state::map::Entry;
@@ -23,6 +23,11 @@ pub(super) async fn read(node: &ClusterNode, mut reads: Vec<Read>, deadline: Ins
     };
     let namespaces: Vec<_> =
         reads.iter().map(|read| (!is_skipped(read)).then(|| read.key.namespace())).collect();
+
+    if !reads.is_empty() && namespaces.iter().all(Option::is_none) {
+        let error = Error::of_read(ErrorKind::NoLeader, "this node reaches no leader of these keys' groups");
+        return vec![Ok(Err(error)); reads.len()];
+    }
 
     let mut is_kept = namespaces.iter().map(Option::is_some);
     reads.retain(|_| is_kept.next() == Some(true));

@@ -54,7 +54,7 @@ async fn shared_request_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_in_a_group_without_a_quorum_is_sent_alone() {
+async fn node_that_reaches_no_leader_refuses_the_whole_request() {
     let mut cluster = Cluster::with_groups(3, 1).await;
     for server in cluster.servers.drain(1..) {
         server.kill();
@@ -65,7 +65,7 @@ async fn read_in_a_group_without_a_quorum_is_sent_alone() {
     })
     .await;
 
-    assert_eq!(statuses(cluster.client(0), SHARED, gets(&["a", "b"])).await, json!([303, 303]));
+    cluster.client(0).send("POST", SHARED, &[], gets(&["a", "b"])).await.problem(503, "no-leader");
     cluster.stop().await;
 }
 
