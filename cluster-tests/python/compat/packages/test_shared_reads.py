@@ -316,8 +316,8 @@ def degraded(module_testbed: Testbed) -> tuple[Node, str, str]:
     victim.kill()
 
     def knows_the_outage() -> bool:
-        body = {"operations": [{"op": "get", "key": tags[1]}]}
-        return node.api("POST", "/v1/batch?shared=true&timeout=500ms", body)["results"][0]["status"] == 303
+        body = {"operations": [{"op": "get", "key": tag} for tag in tags]}
+        return node.api("POST", "/v1/batch?shared=true&timeout=500ms", body)["results"][1]["status"] == 303
 
     node.wait_until("knows that the group has no quorum", knows_the_outage)
     return node, *tags
