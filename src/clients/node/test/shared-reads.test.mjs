@@ -109,3 +109,25 @@ test("a fake setImmediate does not stop a read", async (t) => {
   await simulation.runUntil(0);
   assert.deepEqual(methods(simulation), ["GET"]);
 });
+
+test("reads whose turn has outlasted their timeout are still sent, and get half of it", async (t) => {
+  for (const count of [1, 2]) {
+    await t.test(`${count} in the turn`, async (t) => {
+      const { simulation, read } = paused(t, { timeoutMs: 1000 });
+      const reads = read(count);
+      simulation.now = 1500;
+      await simulation.runUntil(3000);
+
+      assert.equal(simulation.requests[0]?.at, 1500);
+      assert.deepEqual(reads.map(({ at, error }) => `${at} ${error.name}`), Array(count).fill("2000 TimeoutError"));
+    });
+  }
+});
+
+test("a slow token function does not extend the deadline of a read", async (t) => {
+  const token = () => new Promise((resolve) => setTimeout(() => resolve("a"), 900));
+  const { simulation, read } = paused(t, { timeoutMs: 1000, token });
+  const reads = read(2);
+  await simulation.runUntil(2000);
+  assert.deepEqual(reads.map(({ at }) => at), [1000, 1000]);
+});

@@ -37,6 +37,8 @@ interface Read {
 export class Reads {
   readonly #gathering = new Gathering<Read>((reads) => this.#send(reads));
   #sharesFrom: number;
+  /** When the first read of the current turn began to wait. */
+  #gathersSince: number | undefined;
 
   constructor(private readonly dispatcher: Dispatcher, isSharing: boolean) {
     this.#sharesFrom = isSharing ? -Infinity : Infinity;
@@ -54,13 +56,19 @@ export class Reads {
     return new Promise((resolve, reject) => {
       const read: Read = { key, consistency, limits, token, services: undefined, resolve, reject };
       // The deadline shows when the call began, which saves reading the clock.
-      if (limits.deadline - limits.timeoutMs >= this.#sharesFrom) this.#gathering.add(read);
-      else this.#sendAlone(read, limits);
+      if (limits.deadline - limits.timeoutMs < this.#sharesFrom) return this.#sendAlone(read, limits);
+
+      this.#gathersSince ??= performance.now();
+      this.#gathering.add(read);
     });
   }
 
   #send(reads: Read[]): void {
-    for (const group of reads.length === 1 ? [reads] : this.#divide(reads)) {
+    const now = performance.now();
+    for (const read of reads) read.limits = afterTurn(read.limits, this.#gathersSince!, now);
+    this.#gathersSince = undefined;
+
+    for (const group of reads.length === 1 ? [reads] : this.#divide(reads, now)) {
       const first = group[0]!;
       // No caller is on the stack, so an exception would end the process.
       try {
@@ -73,8 +81,7 @@ export class Reads {
   }
 
   /** Divides the reads into those that can share a request. */
-  #divide(reads: Read[]): Read[][] {
-    const now = performance.now();
+  #divide(reads: Read[], now: number): Read[][] {
     const groups: Read[][] = [];
     const open = new Map<string, Read[]>();
     let group: Read[] | undefined;
@@ -207,6 +214,15 @@ class SharedRequest {
     if (this.#waiting.size === 0) this.call.cancel();
     else this.#timer = new SilenceTimer(next, () => this.#expire(latest));
   }
+}
+
+/**
+ * Lets a turn use at most half of a read's timeout. Otherwise, code that blocks the event loop would fail a read before
+ * it is sent, whereas a read that had left at once would find its response waiting.
+ */
+function afterTurn(limits: Limits, turnStart: number, now: number): Limits {
+  const deadline = now + Math.min(limits.timeoutMs / 2, limits.deadline - turnStart);
+  return deadline > limits.deadline ? { ...limits, deadline } : limits;
 }
 
 function isAlike(a: Read, b: Read): boolean {
