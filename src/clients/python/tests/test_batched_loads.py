@@ -139,3 +139,18 @@ class ScriptedTests(ScriptedTestCase):
         await asyncio.wait([call], timeout=DEADLINE_SECONDS)
         releases = [r.operations for r in endpoint.requests if r.operations[0]["op"] == "release"]
         self.assertEqual(releases, [[{"op": "release", "key": key, "ns": "default", "fill": 7} for key in "ab"]])
+
+    async def test_leases_that_arrive_after_a_cancellation_are_released(self) -> None:
+        leases: asyncio.Future[list[Any]] = asyncio.Future()
+        endpoint = await self.endpoint(lambda request: respond(request, acquire=[leases]))
+        client = await self.connect(endpoint)
+        call = asyncio.ensure_future(client.get_or_load_many(["a", "b", "c"], load))
+        self.assertEqual([(await endpoint.next_request()).operations[0]["op"] for _ in range(2)], ["get", "acquire"])
+
+        call.cancel()
+        await asyncio.wait([call], timeout=DEADLINE_SECONDS)
+        self.assertTrue(call.cancelled())
+
+        leases.set_result([GRANTED, OK | {"lease": "absent"}, GRANTED])
+        releases = (await endpoint.next_request()).operations
+        self.assertEqual(releases, [{"op": "release", "key": key, "ns": "default", "fill": 7} for key in "ac"])

@@ -4,6 +4,7 @@ A load needs the key's fill lease, which is the exclusive right to load it, and 
 circuit breaker is open, a load with `fail_open` fails open: it calls its loader without using the cache.
 """
 
+import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
@@ -87,11 +88,37 @@ class HttpBackend(Backend):
         }
 
         rest = [key for key in keys if key not in lookups]
-        replies = await self._call_each(
-            rest, read_one, lambda transport: fills.acquire(transport, endpoint, rest, cached, settings, timeout)
-        )
-        lookups.update(zip(rest, replies))
+        if rest:
+            requests = self._call_each(
+                rest, read_one, lambda transport: fills.acquire(transport, endpoint, rest, cached, settings, timeout)
+            )
+            lookups |= await self._await_leases(rest, requests)
         return [lookups[key] for key in keys]
+
+    async def _await_leases(
+        self, keys: list[Key], requests: Awaitable[list[Lookup | Exception]]
+    ) -> dict[Key, Lookup | Exception]:
+        """The requests outlive a cancelled caller, because the leases in a lost response could not be released."""
+        replies: dict[Key, Lookup | Exception] = {}
+        ended = self.runtime.event()
+
+        async def acquire() -> None:
+            try:
+                replies.update(zip(keys, await requests))
+            finally:
+                ended.set()
+
+        async def release() -> None:
+            await self.runtime.wait(ended, None)
+            lookups = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
+            await self.release_leases({key: token for key, (_, token) in lookups.items() if token})
+
+        try:
+            await self.runtime.shield(acquire())
+        except asyncio.CancelledError:
+            self.runtime.spawn(release())
+            raise
+        return replies
 
     async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Lookup | Exception:
         [reply] = await self._call_each(
