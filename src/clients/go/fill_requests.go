@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"time"
 )
 
 // fillResultBody is an element of "results" in a response of /v1/fills.
@@ -33,6 +34,44 @@ func decodeFillResults(data []byte, count int) ([]fillResultBody, error) {
 	}
 	return body.Results, nil
 }
+
+// awaitLeases is acquireLeases, but the request outlives the context, because the leases in a lost response could not
+// be released. If the context ends first, they are released when they arrive.
+func (c *Client) awaitLeases(
+	ctx context.Context, at *endpoint, keys []string, options LoadOptions,
+) ([]fillResultBody, error) {
+	arrived := make(chan []fillResultBody)
+	go func() {
+		results := c.acquireLeases(uncancelled{ctx}, at, keys, options)
+		select {
+		case arrived <- results:
+			return
+		case <-ctx.Done():
+		}
+
+		var granted []lease
+		for i, result := range results {
+			if result.Lease == "granted" {
+				granted = append(granted, lease{key: keys[i], token: result.Fill})
+			}
+		}
+		c.startRelease(granted)
+	}()
+
+	select {
+	case results := <-arrived:
+		return results, nil
+	case <-ctx.Done():
+		return nil, c.interruption(ctx)
+	}
+}
+
+// uncancelled has the values of its context, and never ends. Go has context.WithoutCancel only since 1.21.
+type uncancelled struct{ context.Context }
+
+func (uncancelled) Deadline() (time.Time, bool) { return time.Time{}, false }
+func (uncancelled) Done() <-chan struct{}       { return nil }
+func (uncancelled) Err() error                  { return nil }
 
 // acquireLeases requests the leases of several keys at a node that has just responded, and returns a result for each
 // key. The request is never repeated, because its copy would find the leases busy. If it fails, all results are zero.

@@ -16,7 +16,8 @@ var errLoadSkipped = errors.New("quorate: the load was skipped, because another 
 // GetOrLoadMany is GetOrLoad for any number of keys. It returns the values that exist, and fails if any key fails.
 //
 // The loader gets the missing keys, at most 500 at a time, and omits those that the origin does not have. It is
-// called again for keys whose load another caller has abandoned, but never concurrently.
+// called again for keys whose load another caller has abandoned, but never concurrently. It must not return ErrAbsent,
+// which does not say which key is absent.
 func GetOrLoadMany[T any](
 	ctx context.Context, client *Client, keys []string, options LoadOptions,
 	loader func(ctx context.Context, missing []string) (map[string]T, error),
@@ -28,7 +29,10 @@ func GetOrLoadMany[T any](
 	m := &manyLoading{client: client, options: options, values: map[string]Value{}}
 	m.loader = func(ctx context.Context, missing []string) (map[string]Value, error) {
 		loaded, err := loader(ctx, append([]string{}, missing...))
-		if err != nil {
+		if errors.Is(err, ErrAbsent) {
+			// The error probably concerns one key, but all would be cached as absent.
+			return nil, invalid("the loader has returned ErrAbsent (%v); omit the absent keys from its result instead", err)
+		} else if err != nil {
 			return nil, err
 		}
 		return storableValues(loaded, missing)
@@ -146,9 +150,14 @@ func (m *manyLoading) run(ctx context.Context, keys []string) error {
 		return nil
 	}
 
+	results, err := m.client.awaitLeases(ctx, responder, others, m.options)
+	if err != nil {
+		return err
+	}
+
 	var granted []lease
 	var ungranted []string
-	for i, result := range m.client.acquireLeases(ctx, responder, others, m.options) {
+	for i, result := range results {
 		if key := others[i]; result.Lease == "granted" {
 			granted = append(granted, lease{key, result.Fill, hits[key].Value})
 		} else if result.Lease != "absent" {

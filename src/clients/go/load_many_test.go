@@ -183,3 +183,48 @@ func TestFailedLoadOfManyKeysReleasesAllLeases(t *testing.T) {
 		equal(t, "the releases", leaseTraffic(node)[1:], []string{"release b, release c"})
 	}
 }
+
+func TestErrAbsentFromALoaderOfManyKeysCachesNothing(t *testing.T) {
+	node := newCache(t, grantAll)
+	_, err := GetOrLoadMany(background, newClient(t, Options{}, node), []string{"b", "c"}, unrenewed,
+		func(context.Context, []string) (map[string]int, error) {
+			return nil, fmt.Errorf("finding c: %w", ErrAbsent)
+		})
+
+	failsWith(t, err, ErrInvalid)
+	equal(t, "the releases", leaseTraffic(node)[1:], []string{"release b, release c"})
+}
+
+func TestLeasesThatArriveAfterACancellationAreReleased(t *testing.T) {
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	returned, released := make(chan struct{}), make(chan string, 3)
+
+	acquire := respondToEach(func(op sentOp) string {
+		cancel()
+		<-returned
+		if op.Key == "c" {
+			return `{"status":200,"lease":"busy"}`
+		}
+		return grantedResult
+	})
+	release := respondToEach(func(op sentOp) string {
+		released <- op.Op + " " + op.Key
+		return `{"status":200}`
+	})
+	node := newNode(t, respondToEach(func(sentOp) string { return missResult }), acquire, release)
+
+	_, err := GetOrLoadMany(ctx, newClient(t, Options{}, node), []string{"b", "c", "d"}, unrenewed,
+		func(context.Context, []string) (map[string]int, error) { return nil, errors.New("the loader has run") })
+	close(returned)
+	failsWith(t, err, context.Canceled)
+
+	for _, expected := range []string{"release b", "release d"} {
+		select {
+		case operation := <-released:
+			equal(t, "the operation", operation, expected)
+		case <-time.After(10 * time.Second):
+			t.Fatalf("the node has not received %q", expected)
+		}
+	}
+}
