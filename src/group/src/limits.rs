@@ -55,9 +55,21 @@ pub const COMPANION_RESERVE_DIVISOR: u64 = 8;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
 /// one step.
 pub const INVALIDATION_SCAN_BATCH: usize = 512;
-/// The time between a scan that found no invalidated key and the purge of its invalidations. Without it, an
-/// old fill lease would cause one scan after another.
-pub const INVALIDATION_PURGE_DELAY: Duration = Duration::from_secs(10);
+/// How long the scan for invalidated keys works before it sleeps for as long. A shorter sleep would be
+/// rounded up to the timer's millisecond.
+pub const INVALIDATION_SCAN_SLICE: Duration = Duration::from_millis(2);
+/// The pause between two scans for invalidated keys, for each key of the group, while nothing is urgent.
+/// Scans then take a few percent of a core, whatever the group's size.
+pub const INVALIDATION_PAUSE_PER_KEY: Duration = Duration::from_micros(30);
+/// The shortest pause between two scans for invalidated keys.
+pub const INVALIDATION_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// Without new invalidations, and while nothing is urgent, a scan whose purge was held back is repeated
+/// after this pause at the earliest.
+pub const INVALIDATION_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The pause shrinks as the table of invalidations fills, and is gone when this part of it is used.
+pub const INVALIDATION_URGENT_RATIO: f64 = 0.25;
+/// The pause is divided by this number while the group is close to a quota.
+pub const INVALIDATION_LOW_MEMORY_DIVISOR: u32 = 8;
 /// The age from which a renewed fill lease is revoked if the group's table of invalidations is half full, in
 /// ms.
 pub const OLD_FILL_LEASE_MS: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;

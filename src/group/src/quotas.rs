@@ -6,6 +6,7 @@
 //! access frequencies with it. `quorate-cluster` calls these methods periodically, and carries the messages.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use quorate_primitives::key::NamespaceId;
 use quorate_state::command::decode_commands;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::eviction::{FrequencyChunk, FullQuota, HotKeys, MemoryShare, QuotaRefusal, ReadReport, SweepStep};
 use crate::leadership::Leadership;
+use crate::limits::INVALIDATION_SCAN_SLICE;
 use crate::propose::{Batch, Batcher};
 
 /// Measures the memory of one replica, and frees it by eviction.
@@ -94,21 +96,26 @@ impl ReplicaQuotas {
     /// Frees the memory of invalidated keys (logically deleted by tag or prefix, but still stored) while
     /// this replica is the leader, using at most half of the time.
     pub async fn remove_invalidated(&self) {
+        let mut busy = Duration::ZERO;
         loop {
             let started = Instant::now();
             let step =
                 self.leadership.applied.evictor.sweep(&self.leadership.map.read(), self.leadership.leads());
+            busy += started.elapsed();
+
             match step {
                 SweepStep::Idle => return,
-                SweepStep::Next => {}
+                SweepStep::Next => tokio::task::yield_now().await,
                 SweepStep::Apply(command) => {
                     if self.batcher.propose(Batch::new(&[command])).await.is_err() {
-                        // The next sweep finds the remaining keys.
+                        // The next step finds out which keys remain.
                         return;
                     }
                 }
             }
-            tokio::time::sleep(started.elapsed()).await;
+            if busy >= INVALIDATION_SCAN_SLICE {
+                tokio::time::sleep(std::mem::take(&mut busy)).await;
+            }
         }
     }
 

@@ -127,6 +127,8 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::EvictLocks, 20, Profile::Locks),
     case(Mutant::FlushLocks, 20, Profile::Locks),
     case(Mutant::InvalidateLocks, 20, Profile::Locks),
+    case(Mutant::PurgeBeforeEviction, 20, Profile::Origin),
+    case(Mutant::PurgeUnderLease, 40, Profile::Origin),
     case(Mutant::RiseInOneStep, 20, Profile::Versions),
 ];
 

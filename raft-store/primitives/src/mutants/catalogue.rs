@@ -244,6 +244,10 @@ catalogue! {
         "a flush that must spare the distributed locks removes them",
     98 InvalidateLocks "invalidate-locks"
         "a stored invalidation that must spare the distributed locks hides them",
+    99 PurgeBeforeEviction "purge-before-eviction"
+        "invalidations are purged although the keys that they cover are still stored",
+    100 PurgeUnderLease "purge-under-lease"
+        "invalidations are purged although an older fill lease may still store a value with their tags",
 }
 
 impl Mutant {

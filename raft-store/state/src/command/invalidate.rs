@@ -116,7 +116,7 @@ impl ReplicatedCommand for ImportInvalidations {
     }
 }
 
-/// Purge the invalidations up to a version, after a scan found that they no longer cover any key. This is a
+/// Purge the invalidations up to a version, after a scan has removed every key that they cover. This is a
 /// no-op if slots migrated since the scan, because they may have brought such keys. The reply is
 /// [`Reply::Done`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

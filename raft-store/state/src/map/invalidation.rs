@@ -60,6 +60,18 @@ impl InvalidatedNames {
         let prefixes = lengths.filter_map(|length| self.prefixes.get(&user_key[..*length]));
         prefixes.chain(tags.filter_map(|tag| self.tags.get(tag))).copied().max().unwrap_or(0)
     }
+
+    /// Drops the invalidations up to and including `version`.
+    fn purge(&mut self, version: u64) {
+        self.prefixes.retain(|_, last| *last > version);
+        self.tags.retain(|_, last| *last > version);
+        self.lengths = self.prefixes.keys().map(Bytes::len).collect();
+        self.bytes = self.prefixes.keys().chain(self.tags.keys()).map(Bytes::len).sum();
+    }
+
+    fn len(&self) -> usize {
+        self.prefixes.len() + self.tags.len()
+    }
 }
 
 impl SlotInvalidations {
@@ -95,10 +107,6 @@ impl SlotInvalidations {
     fn within(&self, slots: &SlotSet) -> ImportInvalidations {
         ImportInvalidations { slots: self.slots.intersection(slots), invalidations: self.iter().collect() }
     }
-
-    fn len(&self) -> usize {
-        self.namespaces.values().map(|names| names.prefixes.len() + names.tags.len()).sum()
-    }
 }
 
 impl InvalidationTable {
@@ -111,16 +119,19 @@ impl InvalidationTable {
         self.0.is_none()
     }
 
-    /// Returns whether the table has reached half of one of its limits.
-    pub fn is_half_full(&self) -> bool {
+    /// Returns how full the table is, from 0 to 1, by the limit that it is closer to.
+    pub fn used_ratio(&self) -> f64 {
         let (count, bytes) = self.usage();
-        count >= INVALIDATIONS_MAX / 2 || bytes >= INVALIDATIONS_BYTES_MAX / 2
+        (count as f64 / INVALIDATIONS_MAX as f64).max(bytes as f64 / INVALIDATIONS_BYTES_MAX as f64)
     }
 
     /// Returns the number of invalidations, and the total length of their prefixes and tags.
-    fn usage(&self) -> (usize, usize) {
-        let namespaces = self.all().iter().flat_map(|scope| scope.namespaces.values());
-        (self.all().iter().map(SlotInvalidations::len).sum(), namespaces.map(|names| names.bytes).sum())
+    pub fn usage(&self) -> (usize, usize) {
+        (self.names().map(InvalidatedNames::len).sum(), self.names().map(|names| names.bytes).sum())
+    }
+
+    fn names(&self) -> impl Iterator<Item = &InvalidatedNames> {
+        self.all().iter().flat_map(|scope| scope.namespaces.values())
     }
 
     fn add(&mut self, slots: &SlotSet, all: &[(Invalidation, u64)]) {
@@ -166,12 +177,17 @@ impl InvalidationTable {
 
     /// Drops the invalidations up to and including `version`.
     pub(crate) fn purge(&mut self, version: u64) {
-        let left: Vec<_> = self.all().iter().map(|scope| (&scope.slots, scope.iter())).collect();
-        let mut others = Self::default();
-        for (slots, all) in left {
-            others.add(slots, &all.filter(|(_, last)| *last > version).collect::<Vec<_>>());
+        let Some(scopes) = self.0.as_mut().map(Arc::make_mut) else { return };
+        scopes.retain_mut(|scope| {
+            scope.namespaces.retain(|_, names| {
+                names.purge(version);
+                names.len() > 0
+            });
+            !scope.namespaces.is_empty()
+        });
+        if scopes.is_empty() {
+            self.0 = None;
         }
-        *self = others;
     }
 
     /// Makes all entries that these invalidations cover invisible.
@@ -213,10 +229,9 @@ impl InvalidationTable {
         here.filter(|scope| !scope.slots.is_empty()).collect()
     }
 
-    /// Returns the version of the latest unpurged invalidation, or 0.
-    pub fn last_version(&self) -> u64 {
-        let names = self.all().iter().flat_map(|scope| scope.namespaces.values());
-        names.flat_map(|names| names.prefixes.values().chain(names.tags.values())).copied().max().unwrap_or(0)
+    /// Returns the versions of the invalidations, in no order.
+    pub fn versions(&self) -> impl Iterator<Item = u64> {
+        self.names().flat_map(|names| names.prefixes.values().chain(names.tags.values())).copied()
     }
 
     pub(super) fn is_invalidated(&self, found: &FoundRecord<'_>) -> bool {
@@ -312,7 +327,7 @@ impl KeyView<'_> {
             remaining = remaining.saturating_sub(1);
             last = Some(position);
             let stamp = &entry.record.stamp;
-            let token = if entry.record.key.namespace & FILL_LEASES == 0 { None } else { fill_token(&entry) };
+            let token = lease_token(&entry);
             if self.invalidations.covers(&entry, position.slot)
                 || (token.is_some() && stamp.created_ms < leases_before_ms)
             {
@@ -323,6 +338,27 @@ impl KeyView<'_> {
         }
         found
     }
+
+    /// Looks up the victims of an `Evict`, which skips those that are locked or have changed. Returns the
+    /// victims that are still stored, and the lowest token of the fill leases among them, renewed or not.
+    pub fn surviving_victims(&self, victims: &[Victim]) -> InvalidatedKeys {
+        let mut found = InvalidatedKeys::default();
+        for victim in victims {
+            for entry in self.entries_at(victim.position) {
+                if entry.record.stamp.version == victim.version {
+                    found.victims.push(*victim);
+                }
+                found.oldest_fill_token =
+                    found.oldest_fill_token.into_iter().chain(lease_token(&entry)).min();
+            }
+        }
+        found
+    }
+}
+
+/// Returns the token of an entry that is a fill lease.
+fn lease_token(entry: &FoundRecord<'_>) -> Option<u64> {
+    if entry.record.key.namespace & FILL_LEASES == 0 { None } else { fill_token(entry) }
 }
 
 pub(crate) fn put_invalidated(out: &mut Vec<u8>, invalidated: &InvalidationTable) {

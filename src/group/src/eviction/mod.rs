@@ -489,7 +489,7 @@ impl Evictor {
             self.sweep.reset();
             return SweepStep::Idle;
         }
-        self.sweep.step(map, Instant::now())
+        self.sweep.step(map, || self.quotas_of(map).are_near(map), Instant::now())
     }
 
     pub(crate) fn frequency_chunk(&self, map: &TtlMap, iteration: usize) -> Option<FrequencyChunk> {

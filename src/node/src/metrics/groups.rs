@@ -16,6 +16,7 @@ use quorate_telemetry::metrics::Scrape;
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
     states(groups, scrape);
     expiry(groups, scrape);
+    invalidations(groups, scrape);
     clocks(groups, scrape);
     replication(groups, scrape);
     losses(groups, scrape);
@@ -76,6 +77,15 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let sizes = sizes.filter(|(_, sizes)| sizes.get_sample_count() > 0);
     let help = "Commands per log entry, reported by current and former leaders.";
     scrape.histogram("quorate_group_entry_commands", help).by("group", sizes);
+}
+
+fn invalidations(groups: &[Arc<Group>], scrape: &mut Scrape) {
+    let counts = groups.iter().map(|group| (group.id(), group.map().read().invalidations().usage().0 as u64));
+    let help = "Invalidated tags and prefixes that are not purged yet.";
+    scrape.gauge("quorate_invalidations_pending", help).by("group", counts);
+    let ratios = groups.iter().map(|group| (group.id(), group.map().read().invalidations().used_ratio()));
+    let help = "How full the table of pending invalidations is. At 1, new ones are refused.";
+    scrape.gauge("quorate_invalidations_used_ratio", help).by("group", ratios);
 }
 
 fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
