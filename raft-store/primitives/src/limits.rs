@@ -62,7 +62,11 @@ pub const IMPORT_EXPANSION_MAX: usize = 264;
 /// Longest content type kept with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The maximum total size of a value's tags in bytes, counting one extra byte per tag.
-pub const TAGS_BYTES_MAX: usize = 1024;
+pub const TAGS_BYTES_MAX: usize = 8 << 10;
+/// Like [`TAGS_BYTES_MAX`], while the cluster may have members that predate cluster version 4.
+pub const TAGS_BYTES_MAX_BEFORE_V4: usize = 1024;
+/// The most tags that one request may invalidate.
+pub const INVALIDATED_TAGS_MAX: usize = 1024;
 /// The longest name of a lock's owner, in bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 256;
 /// The longest value of a lock's key, in bytes. JSON needs up to six bytes for each byte of the owner.

@@ -102,13 +102,14 @@ impl Node {
         written
     }
 
-    /// Traces writes, and charges them to the rate limits of their namespaces.
+    /// Traces writes, checks their tags, and charges them to the rate limits of their namespaces.
     fn admit_writes(&self, writes: &[Command]) -> Result<()> {
         let Some(first) = writes.first() else { return Ok(()) };
         trace::record_access(AccessKind::Write, writes.len(), data_key(first));
 
-        let namespaces = writes.iter().filter_map(|write| Some(data_key(write)?.namespace()));
-        self.inner.requests.writer.admission.check_rate_limits(namespaces)
+        let admission = &self.inner.requests.writer.admission;
+        admission.check_written_tags(writes)?;
+        admission.check_rate_limits(writes.iter().filter_map(|write| Some(data_key(write)?.namespace())))
     }
 
     /// Gives a command with an idempotency key the terms of its record. The writes above do this themselves.

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 use quorate_primitives::key::{LOCK_PREFIX, NamespaceId};
+use quorate_primitives::limits::INVALIDATED_TAGS_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::{Rejection, ReplicatedCommand, Reply};
+use super::{InvalidTags, Rejection, ReplicatedCommand, Reply, tags};
 use crate::map::{LockHandling, SlotSet, TtlMap};
 
 /// Selects the keys to invalidate in a namespace.
@@ -25,6 +26,20 @@ pub enum Invalidation {
 }
 
 impl Invalidation {
+    /// Returns an invalidation for each distinct tag of a client's request.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTags`] if a tag is empty or longer than 255 bytes, or there are more than
+    /// [`INVALIDATED_TAGS_MAX`].
+    pub fn of_tags<T: AsRef<[u8]>>(namespace: NamespaceId, tags: &[T]) -> Result<Vec<Self>, InvalidTags> {
+        let tags = tags::distinct(tags)?;
+        if tags.len() > INVALIDATED_TAGS_MAX {
+            return Err(InvalidTags::Count(tags.len()));
+        }
+        Ok(tags.into_iter().map(|tag| Self::Tag(namespace, tag.into())).collect())
+    }
+
     fn parts(&self) -> (NamespaceId, &Bytes) {
         let (Self::Prefix(namespace, name)
         | Self::Tag(namespace, name)

@@ -1,8 +1,11 @@
 //! Cache tags on values. Invalidating a tag invalidates all values that have it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder};
-use quorate_primitives::limits::TAGS_BYTES_MAX;
+use quorate_primitives::limits::{INVALIDATED_TAGS_MAX, TAGS_BYTES_MAX, TAGS_BYTES_MAX_BEFORE_V4};
+use quorate_primitives::version::ClusterVersion;
 
 /// The tags of a value: sorted, unique, and 1 to 255 bytes each.
 ///
@@ -10,13 +13,42 @@ use quorate_primitives::limits::TAGS_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Tags(Bytes);
 
-/// A tag is empty or too long, or the tags exceed their total size limit.
+/// Tags that exceed a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid tags: each tag must be 1 to 255 bytes long, and all tags of a value at most {TAGS_BYTES_MAX} \
-     bytes in total"
-)]
-pub struct InvalidTags;
+pub enum InvalidTags {
+    /// A tag has this many bytes.
+    #[error("invalid tags: a tag has {0} bytes, but must have 1 to 255")]
+    Length(usize),
+    /// The tags of a value have this many bytes.
+    #[error(
+        "invalid tags: those of this value have {0} bytes, with one extra for each, and the limit is \
+         {TAGS_BYTES_MAX}; use fewer or shorter tags"
+    )]
+    Total(usize),
+    /// Like [`Self::Total`], for the limit of older cluster versions.
+    #[error(
+        "invalid tags: those of this value have {0} bytes, with one extra for each, and the limit is \
+         {TAGS_BYTES_MAX_BEFORE_V4} until all nodes are upgraded and the cluster version has risen"
+    )]
+    TotalBeforeUpgrade(usize),
+    /// An invalidation names this many tags.
+    #[error(
+        "invalid tags: this invalidation has {0}, and the limit is {INVALIDATED_TAGS_MAX}; send them in \
+         several requests"
+    )]
+    Count(usize),
+}
+
+/// Checks the length of each tag, and returns the distinct ones in order.
+pub(super) fn distinct<T: AsRef<[u8]>>(
+    tags: impl IntoIterator<Item = T>,
+) -> Result<BTreeSet<Vec<u8>>, InvalidTags> {
+    let checked = |tag: T| match tag.as_ref().len() {
+        1..=255 => Ok(tag.as_ref().to_vec()),
+        len => Err(InvalidTags::Length(len)),
+    };
+    tags.into_iter().map(checked).collect()
+}
 
 impl Tags {
     /// Validates, sorts and deduplicates tags.
@@ -26,14 +58,24 @@ impl Tags {
     /// [`InvalidTags`] if a tag is empty or longer than 255 bytes, or if all tags, with one length byte each,
     /// exceed [`TAGS_BYTES_MAX`].
     pub fn of<T: AsRef<[u8]>>(tags: impl IntoIterator<Item = T>) -> Result<Self, InvalidTags> {
-        let tags: std::collections::BTreeSet<Vec<u8>> =
-            tags.into_iter().map(|tag| tag.as_ref().to_vec()).collect();
         let mut all = Vec::new();
-        for tag in tags {
-            all.push(u8::try_from(tag.len()).ok().filter(|len| *len > 0).ok_or(InvalidTags)?);
+        for tag in distinct(tags)? {
+            all.push(tag.len() as u8);
             all.extend(tag);
         }
-        if all.len() > TAGS_BYTES_MAX { Err(InvalidTags) } else { Ok(Self(all.into())) }
+        if all.len() > TAGS_BYTES_MAX { Err(InvalidTags::Total(all.len())) } else { Ok(Self(all.into())) }
+    }
+
+    /// Checks that every member of a cluster with this version can store the tags.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTags::TotalBeforeUpgrade`] if an older build would reject them.
+    pub fn check_version(&self, version: ClusterVersion) -> Result<(), InvalidTags> {
+        if version < ClusterVersion::V4 && self.0.len() > TAGS_BYTES_MAX_BEFORE_V4 {
+            return Err(InvalidTags::TotalBeforeUpgrade(self.0.len()));
+        }
+        Ok(())
     }
 
     /// Returns each tag.
@@ -100,11 +142,15 @@ mod tests {
         let tags = Tags::of(["user:42", "a", "user:42"]).unwrap();
         assert_eq!(tags.iter().collect::<Vec<_>>(), [&b"a"[..], b"user:42"]);
         assert!(tags.are_valid() && Tags::of([[1; 255]]).unwrap().are_valid());
-        assert_eq!(Tags::of([""]), Err(InvalidTags));
-        assert_eq!(Tags::of([[1; 256]]), Err(InvalidTags));
+        assert_eq!(Tags::of([""]), Err(InvalidTags::Length(0)));
+        assert_eq!(Tags::of([[1; 256]]), Err(InvalidTags::Length(256)));
 
-        // In total, these exceed `TAGS_BYTES_MAX` (1,024).
-        assert_eq!(Tags::of((0..5u8).map(|n| [n; 205])), Err(InvalidTags));
+        // Each of these takes 256 bytes.
+        let longest = |count: u8| Tags::of((0..count).map(|n| [n; 255]));
+        assert!(longest(32).unwrap().are_valid());
+        assert_eq!(longest(33), Err(InvalidTags::Total(33 * 256)));
+        assert_eq!(longest(4).unwrap().check_version(ClusterVersion::V3), Ok(()));
+        assert!(longest(5).unwrap().check_version(ClusterVersion::V3).is_err());
 
         // Each tag follows its length. The cases: no tags, an empty tag, a truncated tag, an empty second
         // tag, tags out of order, and a duplicate.

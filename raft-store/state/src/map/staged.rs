@@ -63,7 +63,17 @@ impl StagedValues {
 
         let is_cut_short = mutant!(ExposePartialValue) && *sequence > 0 && is_last(chunk);
         let staged = Arc::make_mut(staged);
-        if let Err(error) = staged.assembler.push(if is_cut_short { &[ENDS_VALUE][..] } else { &chunk[..] }) {
+        let pushed = staged.assembler.push(if is_cut_short { &[ENDS_VALUE][..] } else { &chunk[..] });
+
+        // The sender does not decode chunks, so the tags that an older build rejects are rejected here.
+        let pushed = pushed.and_then(|_| {
+            let Some(tags) = staged.assembler.value().and_then(|value| value.content.tags()) else {
+                return Ok(());
+            };
+            let checked = tags.check_version(keyspace.header().cluster_version);
+            checked.map_err(|_| DecodeError::Invalid("content type or tags"))
+        });
+        if let Err(error) = pushed {
             self.0.remove(id);
             return Err(Rejection::InvalidArgument(error.to_string().into()));
         }

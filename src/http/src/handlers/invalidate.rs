@@ -2,12 +2,11 @@
 //! that a client has stored with a value.
 
 use axum::extract::State;
-use bytes::Bytes;
 use quorate_api::error::ErrorKind::{DiskFull, InvalidValue, UnknownNamespace};
 use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
 use quorate_primitives::limits::KEY_BYTES_MAX;
-use quorate_state::command::{Invalidation, Tags};
+use quorate_state::command::Invalidation;
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;
@@ -90,9 +89,10 @@ async fn invalidate(
     if prefix.as_deref() == Some("") {
         caller.check_prefix("flushdb", KeyAccess::WRITE, namespace, b"").map_err(in_namespace(&ns))?;
     }
-    let tags = Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))?;
-    let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));
-    let prefix = prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into()));
-    app.node.invalidate(tags.chain(prefix).collect(), deadline).await?;
+
+    let mut all =
+        Invalidation::of_tags(namespace, &tags).map_err(|error| invalid_value(error.to_string()))?;
+    all.extend(prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into())));
+    app.node.invalidate(all, deadline).await?;
     json(&InvalidatedBody { invalidated: true })
 }

@@ -1,5 +1,6 @@
 //! Invalidation by tag and prefix, and negative caching.
 
+use quorate_primitives::version::ClusterVersion;
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
@@ -115,4 +116,55 @@ async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
     client.send("PUT", raw, &[("If-Match", &version)], "3").await.not_applied(412, "version-mismatch");
     client.post("/v1/invalidate", r#"{"tags":["t"]}"#).await.json(200);
     client.get(path).await.problem(404, "miss");
+}
+
+/// Returns distinct tags of 44 bytes, like `product:UUID`.
+fn product_tags(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("product:{number:036}")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_and_invalidations_take_many_tags() {
+    let cluster = Cluster::with_groups(1, 2).await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let page = |count| json!({ "value": 1, "tags": product_tags(count) }).to_string();
+    let invalidation = |tags: Vec<String>| json!({ "tags": tags }).to_string();
+
+    // With its length, a tag takes 45 bytes, so 182 fit into 8 KiB.
+    client.put("/v1/kv/default/page", &page(182)).await.json(201);
+    assert_eq!(client.get("/v1/kv/default/page").await.json(200)["tags"], json!(product_tags(182)));
+    client.put("/v1/kv/default/page", &page(183)).await.not_applied(422, "invalid-value");
+
+    let mut longest: Vec<_> = (1..1_024).map(|number| format!("{number:0255}")).collect();
+    longest.extend(product_tags(1));
+    client.post("/v1/invalidate", &invalidation(longest)).await.json(200);
+    client.get("/v1/kv/default/page").await.problem(404, "miss");
+    client.post("/v1/invalidate", &invalidation(product_tags(1_025))).await.not_applied(422, "invalid-value");
+
+    let tags = |count| product_tags(count).join(" ");
+    assert_eq!(redis.call(&format!("CACHE.SET page v PX 60000 TAGS 182 {}", tags(182))).await, "+OK");
+    assert_eq!(redis.call(&format!("CACHE.INVALIDATE TAG {}", tags(1_024))).await, "+OK");
+    assert_eq!(redis.call("EXISTS page").await, ":0");
+    let refused = redis.call(&format!("CACHE.INVALIDATE TAG {}", tags(1_025))).await;
+    assert!(refused.contains("this invalidation has 1025, and the limit is 1024"), "{refused}");
+    cluster.stop().await;
+}
+
+/// A member with the previous build would reject the write that the others apply.
+#[tokio::test(flavor = "multi_thread")]
+async fn larger_tag_sets_wait_for_the_cluster_version() {
+    let cluster = Cluster::single_with(|config| config.cluster_version_max = ClusterVersion::V3).await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let page = |count| json!({ "value": 1, "tags": product_tags(count) }).to_string();
+
+    client.put("/v1/kv/default/small", &page(22)).await.json(201);
+    client.put("/v1/kv/default/page", &page(23)).await.not_applied(422, "invalid-value");
+    let set = json!({ "op": "set", "key": "page", "value": 1, "tags": product_tags(23) });
+    client.post("/v1/txn", &json!({ "then": [set] }).to_string()).await.not_applied(422, "invalid-value");
+    let refused =
+        redis.call(&format!("CACHE.SET page v PX 60000 TAGS 23 {}", product_tags(23).join(" "))).await;
+    assert!(refused.contains("the limit is 1024 until all nodes are upgraded"), "{refused}");
+
+    assert_eq!(redis.call("EXISTS page").await, ":0");
+    cluster.stop().await;
 }

@@ -4,7 +4,7 @@ use quorate_commands::errors;
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::protocol::Value;
 use quorate_primitives::limits::KEY_BYTES_MAX;
-use quorate_state::command::{Invalidation, Tags};
+use quorate_state::command::Invalidation;
 use tokio::time::Instant;
 
 use super::Call;
@@ -14,10 +14,12 @@ use super::Call;
 pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
     let namespace = call.context.namespace;
     let all = match call.arguments {
-        [arg, tags @ ..] if is_keyword(arg, "tag") && !tags.is_empty() => match Tags::of(tags) {
-            Ok(_) => tags.iter().map(|tag| Invalidation::Tag(namespace, tag.clone())).collect(),
-            Err(error) => return Value::err(error),
-        },
+        [arg, tags @ ..] if is_keyword(arg, "tag") && !tags.is_empty() => {
+            match Invalidation::of_tags(namespace, tags) {
+                Ok(all) => all,
+                Err(error) => return Value::err(error),
+            }
+        }
         [arg, prefix] if is_keyword(arg, "prefix") && prefix.len() <= KEY_BYTES_MAX => {
             vec![Invalidation::Prefix(namespace, prefix.clone())]
         }

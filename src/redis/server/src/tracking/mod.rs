@@ -127,6 +127,8 @@ struct TrackerState {
     clients: BTreeMap<u64, TrackingClient>,
     broadcast_clients: BTreeSet<u64>,
     keys: TrackedKeys,
+    /// The log entry and the version of the last invalidation by tag or prefix.
+    last_invalidation: Option<(LogPosition, u64)>,
 }
 
 impl Tracker {
@@ -139,6 +141,7 @@ impl Tracker {
             clients: BTreeMap::new(),
             broadcast_clients: BTreeSet::new(),
             keys: TrackedKeys::new(memory.shared_account().buffer()),
+            last_invalidation: None,
         };
         Self { timeout, state: Mutex::new(state), confirmed: watch::Sender::new(None) }
     }
@@ -384,6 +387,11 @@ impl TrackerState {
             ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
             ChangeKind::Flushed(namespace, slots) => return self.flush(*namespace, slots, as_of),
             ChangeKind::Invalidated(invalidation, slots) => {
+                // Each tag of a request is a change of its own, and the first has flushed the caches.
+                let request = (position, change.version);
+                if self.last_invalidation.replace(request) == Some(request) {
+                    return;
+                }
                 return self.flush(Some(invalidation.namespace()), slots, as_of);
             }
             // A slot migration does not change any key.
@@ -607,6 +615,16 @@ mod tests {
         assert!(!client.finish_read("a", 5));
         let what = ChangeKind::Removed(Key::new(0, b"a").unwrap(), RemovalCause::Expire);
         assert_eq!(client.invalidations(&[changed(what, 5)]), ["a"]);
+    }
+
+    #[test]
+    fn tags_of_one_request_flush_once() {
+        let mut client = TestClient::new(Some(vec![Bytes::new()]));
+        let tag = |name: &'static str, version| {
+            let invalidation = quorate_state::command::Invalidation::Tag(0, name.into());
+            changed(ChangeKind::Invalidated(invalidation, SlotSet::all()), version)
+        };
+        assert_eq!(client.invalidations(&[tag("a", 5), tag("b", 5), tag("c", 5), tag("a", 6)]), ["*", "*"]);
     }
 
     #[test]
