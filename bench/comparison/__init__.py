@@ -1,4 +1,4 @@
-"""The implementation of bench/compare. bench/README.md describes the method."""
+"""The implementation of bench/compare. docs/reference/performance.md describes the method."""
 
 
 class Failure(Exception):
