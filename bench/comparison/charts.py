@@ -132,7 +132,7 @@ def shows(systems, product):
 
 
 def source(record, systems):
-    """Names the date, the machine and the versions of `systems`. Quorate's commit is that of the measured binary."""
+    """Names the date, the machine and the versions of `systems`. Only the record has Quorate's commit."""
     header = record.header
     cores = header["machines"][0]["cores"]
     shared = f"all servers and clients share {cores} cores"
@@ -141,7 +141,7 @@ def source(record, systems):
     # A version of Quorate has the form "0.1.0, commit 0123456789ab, profile dist".
     versions = header["versions"]
     builds = dict.fromkeys(
-        version.partition(", ")[2] for name, version in versions.items() if name.startswith("Quorate")
+        version.rpartition(", ")[2] for name, version in versions.items() if name.startswith("Quorate")
     )
     products = [f"Quorate ({build})" for build in builds]
     products += [f"{name} {versions[name]}" for name in ("etcd", "Valkey") if name in versions and shows(systems, name)]
