@@ -41,7 +41,7 @@ class Nginx:
         process.wait_until("listens", lambda: is_listening(self.port))
 
     def from_book(self, cluster, directory):
-        text = re.search(r"```nginx\n(.*?)```", (ROOT / "docs/operations/proxies.md").read_text(), re.S)[1]
+        text = re.search(r"```nginx\n(.*?)```", (ROOT / "docs/operations/deployment.md").read_text(), re.S)[1]
         for node in cluster.nodes:
             text = text.replace(f"10.0.0.{node.id}:7070", node.endpoint)
         command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={NAME} -addext subjectAltName=IP:{HOST}"

@@ -66,8 +66,8 @@ class Proxy:
         directory = testbed.directory / f"{name}-{self.port}"
         directory.mkdir()
 
-        page = (ROOT / "docs/operations/proxies.md").read_text()
-        section = page.split(f"\n## {name}\n")[1].split("\n## ")[0]
+        page = (ROOT / "docs/operations/deployment.md").read_text()
+        section = page.split(f"\n### {name}\n")[1].split("\n##")[0]
         assert without in section
         section = section.replace(without, "").replace(":8080", f":{self.port}")
         for number, server in enumerate(servers, 1):
