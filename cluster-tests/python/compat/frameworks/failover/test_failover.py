@@ -1,7 +1,7 @@
 """Runs Celery, Sidekiq, BullMQ and Django's cache through kills, a rolling restart and a loss of the majority.
 
 The test fails if a worker exits or a client does not resume. It prints each client's errors and pauses, which report.py
-describes. The clients' configurations, and HAProxy's, are the examples in docs/operations/high-availability.md.
+describes. The clients' configurations, and HAProxy's, are the examples in docs/guides/redis-clients.md.
 """
 
 import re
@@ -31,7 +31,7 @@ def write_configurations(directory, deployment, haproxy_port):
         return HOST + re.sub(r"\d+", lambda port: str(ports[port[0]]), address[2])
 
     directory.mkdir()
-    for step in pages.steps((ROOT / "docs/operations/high-availability.md").read_text()):
+    for step in pages.steps((ROOT / "docs/guides/redis-clients.md").read_text()):
         if "file" in step.options:
             text = re.sub(r"\bnode(\d)(\D+\d+(?: check port \d+)?)", localise, step.text)
             (directory / step.options["file"]).write_text(text.replace("bind :6379", f"bind {HOST}:{haproxy_port}"))
