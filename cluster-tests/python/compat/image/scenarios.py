@@ -1,5 +1,5 @@
 """Runs the services in services/compose.yml with Quorate's image in place of Redis's. Then grows one node to three as
-docs/guides/replacing-a-redis-container.md describes.
+docs/guides/migrating-from-redis.md describes.
 
 test_image.py starts this in new namespaces, with the arguments SCENARIO DIRECTORY BINARY [--reference].
 """
@@ -18,7 +18,7 @@ from compat.image.engine import DEPLOY, Container, Engine, until
 from support.processes import is_listening, run
 
 HERE = Path(__file__).resolve().parent
-GUIDE = DEPLOY.parent / "docs/guides/replacing-a-redis-container.md"
+GUIDE = DEPLOY.parent / "docs/guides/migrating-from-redis.md"
 # Whether the image contains the real Redis, which shows that the expectations are valid for it.
 IS_REFERENCE = "--reference" in sys.argv
 
