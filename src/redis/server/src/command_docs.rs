@@ -28,14 +28,14 @@ the [limits](limits.md), the [known limitations](limitations.md), and [Migrating
 
 ## Terms
 
-- Every node has [two Redis ports](../getting-started/clients.md#standalone-port-and-cluster-port). The *standalone port* (7270) acts as one
+- Every node has [two Redis ports](../guides/redis-clients.md#standalone-port-and-cluster-port). The *standalone port* (7270) acts as one
   Redis server that has all keys. The *cluster port* (7370) speaks the Redis Cluster protocol.
 - A *group* is a shard: a set of hash slots whose keys are replicated by Raft. Each of several nodes stores a *replica* of the group. One
   replica is the *leader*, like a primary in Redis, and the others are *followers*. A stream's consumer groups are unrelated to these groups.
 - A *namespace* is a Redis database with its own settings. One of them is the [replication mode](../concepts/guarantees.md#replication-modes).
   In the default mode, `sync`, a write is acknowledged once a majority of the replicas has it on disk. `semi-sync` and `async` acknowledge earlier.
 - A *snapshot* is a replica's state on disk, in Quorate's own format. A *dump* is a file in Redis's RDB format.
-- In [read-through caching](../guides/read-through.md), the *origin* is the database behind the cache. A *fill lease* is one client's exclusive
+- In [read-through caching](../guides/caching.md), the *origin* is the database behind the cache. A *fill lease* is one client's exclusive
   right to fetch a missing key from the origin, and a *fill token* identifies that lease.
 
 ## Cluster errors

@@ -1,4 +1,4 @@
-//! The `CACHE.*` commands on keys. They mirror the HTTP API (`docs/guides/read-through.md`), and provide:
+//! The `CACHE.*` commands on keys. They mirror the HTTP API (`docs/guides/caching.md`), and provide:
 //! - Fill leases against cache stampedes. Of the clients that miss a key, one gets a *fill token* and with
 //!   it the exclusive right to fetch the value from the origin database. Any write to the key revokes the
 //!   token.
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
             "O(1)",
             "Read a key, or acquire the fill lease to fetch it from the origin: `key [FILL ms [WAIT ms] [REFRESH ms]]`.",
         )
-        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/read-through.md`.")
+        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/caching.md`.")
         .planned_by(get),
     // The declared key is the first argument of the nested command, which almost always is its key.
     Spec::new("cache", "cache.once", -4, GROW, KeyPositions { first: 3, last: 3, step: 1 })

@@ -4,7 +4,7 @@ use super::directives::{DIRECTIVES, Mapping, Outcome};
 
 const INTRODUCTION: &str = "\
 A Quorate node can be configured like Redis, with the directives of a `redis.conf`. It reads them if the binary is invoked as `redis-server`
-or `valkey-server`, or with `quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md)
+or `valkey-server`, or with `quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/migrating-from-redis.md#replacing-a-redis-container)
 shows how. Each directive has one of four outcomes, and this page has a table for each:
 
 - *Mapped to a setting*: the directive sets one of [Quorate's own settings](configuration.md#settings), such as `memory-max`.
