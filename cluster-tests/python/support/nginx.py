@@ -1,6 +1,6 @@
 """Runs a real nginx in front of a cluster, for the tests of the HTTP API and its clients.
 
-The configuration `book` is the one in docs/operations/proxies.md. `bare` has only a `proxy_pass` to node 1.
+The configuration `book` is the one in docs/operations/deployment.md. `bare` has only a `proxy_pass` to node 1.
 """
 
 import contextlib

@@ -6,7 +6,8 @@
 /// threads.
 ///
 /// sled runs `sync` twice whenever it opens a database, and ignores a failure. That command waits for the
-/// dirty pages of all processes and disks, and the log's syncs wait for it (`docs/design/snapshots.md`).
+/// dirty pages of all processes and disks, and the log's syncs wait for it
+/// (`docs/design/storage.md#stalls-of-the-log`).
 pub fn clear_search_path() {
     if std::fs::read_dir("/proc/self/task").is_ok_and(|threads| threads.count() == 1) {
         // SAFETY: this is the only thread, so no other can start meanwhile. An empty value would stand for

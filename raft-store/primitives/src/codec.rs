@@ -3,7 +3,7 @@
 //! Fixed-width integers are little-endian, lengths and counts are LEB128 varints, and an option begins with a
 //! flag byte. Decoding never panics or trusts a length, and byte strings share the input's buffer.
 //!
-//! Small values derive their encoding instead: see [`put_value`] and `docs/design/formats.md`.
+//! Small values derive their encoding instead: see [`put_value`] and `docs/design/storage.md#derived-codecs`.
 
 use bytes::{Buf, Bytes};
 use serde::Serialize;

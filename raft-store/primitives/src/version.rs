@@ -1,4 +1,4 @@
-//! The versions of builds and of clusters. `docs/design/formats.md` explains how they rise.
+//! The versions of builds and of clusters. `docs/design/storage.md#formats` explains how they rise.
 
 use std::fmt;
 

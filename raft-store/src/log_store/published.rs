@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::types::{LeaderId, LogId};
 
-/// What a replica has passed to its log. Reads use it to confirm a leader (`docs/design/reads.md`).
+/// What a replica has passed to its log. Reads use it to confirm a leader (`docs/design/consensus.md#reads`).
 #[derive(Debug, Default)]
 pub struct PublishedState(Mutex<State>);
 

@@ -1,5 +1,5 @@
 //! Idempotency keys: a client may send any number of copies of a request with the same key, and it is
-//! executed at most once (`docs/design/idempotency.md`).
+//! executed at most once (`docs/design/retries.md#idempotent-writes`).
 //!
 //! This module turns what a client has sent into the identity of a request, for both front ends. That
 //! identity must be the same in every copy. It therefore contains nothing that a node looks up or that can

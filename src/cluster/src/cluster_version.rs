@@ -1,4 +1,4 @@
-//! Raises the cluster version once all members run a newer build (`docs/design/formats.md`).
+//! Raises the cluster version once all members run a newer build (`docs/design/storage.md#formats`).
 //!
 //! The leader of the meta group does so in two steps. First every member durably stops accepting older
 //! builds. Only then does the metadata rise, so no older build can ever receive what the new version writes.

@@ -1,6 +1,6 @@
 //! Converts a data directory whose cluster version is too old for this build to run at
-//! (`docs/design/formats.md`). It goes straight to the build's version, so the whole cluster must have
-//! stopped.
+//! (`docs/design/storage.md#conversion`). It goes straight to the build's version, so the whole cluster must
+//! have stopped.
 //!
 //! 1. A copy of the directory is converted and read whole. If that fails, the original is refused unchanged.
 //! 2. The format in `node.json` rises, so that older builds refuse the directory.
@@ -140,7 +140,7 @@ async fn refuse_older_peers(config: &Config, net: Net, identity: &NodeIdentity) 
             bail!(
                 "the data directory has format {}, and is not converted while the peer at {address} runs \
                  version {version}; stop all nodes first, and then start them with the new build \
-                 (docs/operations/rolling-upgrades.md)",
+                 (docs/operations/availability.md#upgrading-with-a-full-stop)",
                 identity.cluster_version
             );
         }

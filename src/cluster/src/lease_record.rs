@@ -1,4 +1,4 @@
-//! Remembers the length of this node's lease across restarts (`docs/design/reads.md`).
+//! Remembers the length of this node's lease across restarts (`docs/design/consensus.md#reads`).
 //!
 //! A voter promises its leader not to elect another one for `--election-max`. If the voter restarts with a
 //! lower value, the leader may still rely on the longer promise. The identity file therefore has the longest

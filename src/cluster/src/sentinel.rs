@@ -3,7 +3,7 @@
 //! Every node serves every command, so the choice affects only availability. The master is recorded in the
 //! cluster metadata. The meta leader replaces a master that is down, badly connected, drained or being
 //! removed. The master replaces itself when it shuts down or stays unready. See
-//! `docs/design/client-failover.md`.
+//! `docs/design/retries.md#redis-clients`.
 
 mod demotion;
 

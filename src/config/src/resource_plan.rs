@@ -1,5 +1,5 @@
 //! The resource plan: divides a node's memory and disk among its data and its buffers
-//! (`docs/design/resource-budgets.md`). It only computes, and does no I/O.
+//! (`docs/design/memory.md#resource-budgets`). It only computes, and does no I/O.
 //!
 //! `HostLimits` states what the machine or container provides. `MemoryPlan` and `DiskPlan` derive the size
 //! of each buffer and the highest value of each setting from it, and `Config::fit_to_host` lowers the

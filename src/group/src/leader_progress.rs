@@ -1,5 +1,5 @@
-//! Makes a leader transfer its leadership if it makes no progress (`docs/design/failover.md`) or has slow
-//! links (`docs/design/transport.md`). Such a leader, for example one with a stuck disk, still sends
+//! Makes a leader transfer its leadership if it makes no progress (`docs/design/consensus.md#failover`) or
+//! has slow links (`docs/design/transport.md`). Such a leader, for example one with a stuck disk, still sends
 //! heartbeats, so its followers would never replace it.
 //!
 //! This only starts elections, which is always safe. Leases and reads never depend on it.

@@ -2,7 +2,7 @@
 //! reads without a *read round*, the exchange in which a quorum confirms that it still leads.
 //!
 //! In openraft, every voter promises a lease with every append. Six things are missing
-//! (`docs/design/reads.md`):
+//! (`docs/design/consensus.md#reads`):
 //!
 //! - A restarted voter has forgotten its promises. For one lease after the last moment at which it could have
 //!   made one, it grants no ordinary vote and starts no election ([`VoteHoldOff`]).

@@ -3,7 +3,7 @@
 //! 1. It is *admitted*: given the terms of its idempotency record, if any, and charged to its rate limit.
 //! 2. [`Requests`](crate::requests::Requests) executes it, in one group or with the coordinator.
 //! 3. If it has an idempotency key or a fence, its result is *unwrapped*. That includes the only place where
-//!    a refused write is replayed from its record (`docs/design/idempotency.md`).
+//!    a refused write is replayed from its record (`docs/design/retries.md#idempotent-writes`).
 
 use std::borrow::Cow;
 use std::slice;

@@ -12,7 +12,7 @@
 //! assert!(scrape.encode().ends_with("quorate_group_keys{group=\"1\"} 7\n"));
 //! ```
 //!
-//! `docs/design/code-organisation.md` explains why.
+//! `ARCHITECTURE.md#metrics` explains why.
 
 use std::fmt::Display;
 use std::slice;

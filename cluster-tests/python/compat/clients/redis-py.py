@@ -100,7 +100,7 @@ class Writer:
             pipeline.get(key)
         lost = [key for (key, value), found in zip(entries, pipeline.execute()) if found != value]
         # SCAN queries every primary. After a MOVED, the client may treat a primary as a replica until it reloads the slot map
-        # (docs/getting-started/clients.md).
+        # (docs/operations/scaling.md).
         if self.mode == "cluster":
             self.client.nodes_manager.initialize()
         scanned = set(self.client.scan_iter(match=f"py-{self.mode}-*", count=1000))

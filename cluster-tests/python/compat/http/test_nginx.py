@@ -1,6 +1,6 @@
 """The HTTP API behind a real nginx, with the book's configuration and with a bare one.
 
-The configuration `book` is the one in docs/operations/proxies.md. `bare` has only a `proxy_pass` to node 1.
+The configuration `book` is the one in docs/operations/deployment.md. `bare` has only a `proxy_pass` to node 1.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Tests the HTTP API behind a real Caddy, HAProxy, Varnish and Traefik, configured as in docs/operations/proxies.md.
+"""Tests the HTTP API behind a real Caddy, HAProxy, Varnish and Traefik, configured as in docs/operations/deployment.md.
 
 A proxy can repeat a write, rewrite a key or change an ETag. Each of these hazards also has a test that provokes it,
 which shows that the other tests would notice it. compat/http tests nginx.

@@ -1,6 +1,6 @@
 //! The chunk format: transfers a value of any size in pieces of limited size
-//! (`docs/design/large-values.md`). Snapshots, backups, imports, slot migrations and large writes all use
-//! it.
+//! (`docs/design/data-structures.md#large-values`). Snapshots, backups, imports, slot migrations and large
+//! writes all use it.
 //!
 //! A [`ValueWriter`] splits a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds
 //! the value from them. The work for one chunk is proportional to its size, except that a string or an

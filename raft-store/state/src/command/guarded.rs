@@ -1,5 +1,5 @@
 //! `guarded` and `store-result`: writes with an idempotency key, a fence, or both
-//! (`docs/design/idempotency.md`).
+//! (`docs/design/retries.md#idempotent-writes`).
 //!
 //! The guards and the write take effect atomically. `guarded` does all of it in one log entry. If the keys
 //! are in several groups, the coordinator checks the fence instead, and `store-result` adds the idempotency

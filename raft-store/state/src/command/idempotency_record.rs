@@ -1,6 +1,6 @@
 //! Idempotency records: how a group finds, admits and stores the result of a request with an idempotency
-//! key (`docs/design/idempotency.md`). A client may send such a request several times. The first *copy*
-//! that arrives is executed, and the later ones get the result from the record.
+//! key (`docs/design/retries.md#idempotent-writes`). A client may send such a request several times. The
+//! first *copy* that arrives is executed, and the later ones get the result from the record.
 //!
 //! ```text
 //! record   stated time u64, digest 16 bytes, pool u8, group, group time, result

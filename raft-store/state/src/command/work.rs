@@ -1,4 +1,4 @@
-//! Estimates the work of commands before they run (`docs/design/resource-budgets.md`).
+//! Estimates the work of commands before they run (`docs/design/memory.md#resource-budgets`).
 //!
 //! *Work* is the number of stored bytes that a command compares, copies or decompresses. Unlike CPU time,
 //! it is the same on every replica. A slow command delays the log on all replicas and cannot be stopped

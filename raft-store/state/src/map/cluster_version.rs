@@ -1,4 +1,4 @@
-//! The cluster version of a group, and what happens when it rises (`docs/design/formats.md`).
+//! The cluster version of a group, and what happens when it rises (`docs/design/storage.md#formats`).
 //!
 //! A node's copy of the metadata can be old, so a group learns its version from its log, like its time. All
 //! replicas thus change their behaviour at the same entry.

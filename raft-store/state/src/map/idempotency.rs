@@ -1,4 +1,5 @@
-//! The idempotency records of a group, and the memory that they may use (`docs/design/idempotency.md`).
+//! The idempotency records of a group, and the memory that they may use
+//! (`docs/design/retries.md#idempotent-writes`).
 //!
 //! A record is addressed like a key, so reads, transactions and slot migrations handle it like one. But the
 //! records have tables and expiry indexes of their own. Flushes, scans and eviction therefore never meet

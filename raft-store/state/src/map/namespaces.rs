@@ -1,5 +1,5 @@
-//! A group's own copy of the namespaces (`docs/design/metadata.md`). A namespace is a separate keyspace
-//! with its own settings, like a Redis database.
+//! A group's own copy of the namespaces (`docs/design/membership.md#cluster-metadata`). A namespace is a
+//! separate keyspace with its own settings, like a Redis database.
 //!
 //! The meta group numbers the changes of namespaces, and each number is called an *epoch*. A data group
 //! receives the changed table through its own log, so all its replicas switch at the same log entry. The

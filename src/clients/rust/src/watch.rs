@@ -1,4 +1,4 @@
-//! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the
+//! The client side of the change feed (`docs/guides/watches.md#the-change-feed`). If a connection breaks, the
 //! stream resumes from its cursor on the next node.
 //!
 //! The feed arrives as server-sent events, and the id of the latest event is the *cursor*. Periodic

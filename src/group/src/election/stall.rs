@@ -1,4 +1,4 @@
-//! Keeps a short stall of a node from causing an election (`docs/design/failover.md`).
+//! Keeps a short stall of a node from causing an election (`docs/design/consensus.md#failover`).
 //!
 //! A node is *stalled* while its event loop is blocked, so that it sends no heartbeats. A separate thread
 //! then sends *stall notices*, which show that the node is alive. Followers wait for such a leader, up to

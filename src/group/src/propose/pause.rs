@@ -1,5 +1,5 @@
 //! Pauses a leader's log, so that a backup can observe all groups at one moment
-//! (`docs/design/backups-and-imports.md`).
+//! (`docs/design/recovery.md#backups`).
 //!
 //! The pause helps a backup to finish, but correctness does not depend on it. It ends automatically and does
 //! not bind the next leader, so the backup validates that the log has not grown.

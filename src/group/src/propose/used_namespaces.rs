@@ -1,4 +1,4 @@
-//! The namespaces that a batch uses, as its sender knows them (`docs/design/metadata.md`).
+//! The namespaces that a batch uses, as its sender knows them (`docs/design/membership.md#cluster-metadata`).
 //!
 //! The sender prepares its commands according to its own copy of the namespaces' settings, which may be
 //! older or newer than the group's. Each change of a namespace has a number, its epoch. The leader compares

@@ -2,7 +2,7 @@
 //!
 //! **Read rounds** (Raft dissertation, section 6.4). In a read round, the leader queries the current votes
 //! of the voters, until it has a majority that has voted for no later leader. Nothing here wakes openraft
-//! or relies on a clock: `docs/design/reads.md` has the safety argument.
+//! or relies on a clock: `docs/design/consensus.md#reads` has the safety argument.
 //!
 //! One read round serves every read of a [batch](quorate_runtime::batching). A read never joins a read
 //! round in flight, because a write that precedes the read may be newer than that round's index. The read

@@ -1,4 +1,5 @@
-//! Lock queues: the order in which the waiters of a distributed lock get it (`docs/design/locks.md`).
+//! Lock queues: the order in which the waiters of a distributed lock get it
+//! (`docs/design/leases-and-locks.md#lock-queues`).
 //!
 //! Only the leader has the queues, and only in memory. They are advisory: all that they decide is which
 //! request is woken, and which [`AcquireLock`] enters the log as [reserved](AcquireLock::is_reserved). Mutual

@@ -1,4 +1,4 @@
-//! Backpressure for large request bodies (`docs/design/resource-budgets.md`).
+//! Backpressure for large request bodies (`docs/design/memory.md#resource-budgets`).
 //!
 //! A client such as `quorate import` sends several large requests at once. On a small node they would exceed
 //! the limit of the client buffers, be disconnected and be sent again. They wait unread in their sockets

@@ -89,9 +89,9 @@ impl HttpRoute {
     }
 
     /// Sets whether the router runs the handler again if it has resolved a namespace name with outdated
-    /// metadata (`docs/design/metadata.md`). That is the default for [`RouteAccess::Keys`]. Such a handler
-    /// must be safe to repeat: if it fails with `unknown-namespace` or `forbidden`, it must have had no
-    /// effect, except in a namespace that has been deleted.
+    /// metadata (`docs/design/membership.md#cluster-metadata`). That is the default for
+    /// [`RouteAccess::Keys`]. Such a handler must be safe to repeat: if it fails with `unknown-namespace` or
+    /// `forbidden`, it must have had no effect, except in a namespace that has been deleted.
     pub(crate) fn resolves_names(self, resolves_names: bool) -> Self {
         Self { resolves_names, ..self }
     }

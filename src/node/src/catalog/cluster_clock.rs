@@ -1,5 +1,5 @@
 //! The source of [`ClusterTime`]: the meta group's time, plus an offset in the cluster metadata
-//! (`docs/design/idempotency.md`).
+//! (`docs/design/retries.md#idempotent-writes`).
 //!
 //! A group refuses every new request that states a time before its
 //! [remembered time](quorate_state::map::TtlMap::expired_requests_until_ms). That time normally lies in the

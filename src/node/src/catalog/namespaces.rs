@@ -1,5 +1,5 @@
 //! Creating, updating and removing namespaces. A change is committed to the cluster metadata, and then sent
-//! to every data group (`docs/design/metadata.md`).
+//! to every data group (`docs/design/membership.md#cluster-metadata`).
 //!
 //! A namespace's id is its Redis database number, and the ACL rules of users store that number. The numbers
 //! below [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into

@@ -1,4 +1,4 @@
-//! Executes a batch that has an idempotency key (`docs/design/idempotency.md`).
+//! Executes a batch that has an idempotency key (`docs/design/retries.md#idempotent-writes`).
 //!
 //! A client repeats such a batch as a whole, so two things differ from a batch without a key:
 //! - The batch is charged to the rate limits at once. If each part were charged when it is executed, the

@@ -1,5 +1,5 @@
 //! The waits for distributed locks. A request waits in its lock's queue at the leader of the lock's group
-//! (`docs/design/locks.md`).
+//! (`docs/design/leases-and-locks.md#lock-queues`).
 
 use std::fmt;
 use std::sync::{Arc, Weak};

@@ -12,7 +12,7 @@ use super::ClusterMetadata;
 pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>;
 
 /// The newest cluster metadata that this node has seen. It may be arbitrarily old, so it is only a hint
-/// (`docs/design/metadata.md`).
+/// (`docs/design/membership.md#cluster-metadata`).
 #[derive(Default)]
 pub(crate) struct LocalMetadata {
     current: ArcSwapOption<ClusterMetadata>,

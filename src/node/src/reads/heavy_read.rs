@@ -1,5 +1,5 @@
 //! Completes *heavy reads*, the reads of collections whose replies take too much work to build under the
-//! lock of a group's map, which holds its keys (`docs/design/large-values.md`).
+//! lock of a group's map, which holds its keys (`docs/design/data-structures.md#large-values`).
 //!
 //! For a heavy read, a replica returns a copy-on-write clone of the collection, and *defers* the command. A
 //! reader on the same node works on that clone, off the event loop. If the read came from a peer, the

@@ -1,4 +1,4 @@
-//! Executes the commands of a pipeline in program order (`docs/design/pipelines.md`).
+//! Executes the commands of a pipeline in program order (`docs/design/request-path.md#pipelines`).
 //!
 //! The pipeline is divided into *segments* of consecutive commands, and each segment begins after the
 //! previous one has taken effect. If a segment's keys are in one group, it is one *proposal*, a batch for

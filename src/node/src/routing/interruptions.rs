@@ -1,5 +1,5 @@
 //! Tracks the *interruptions* of this node, during which a client may have given up on it and sent its
-//! commands again elsewhere (`docs/design/client-failover.md`).
+//! commands again elsewhere (`docs/design/retries.md#redis-clients`).
 //!
 //! An interruption is a long outage of a group, or a time in which the node was *away*: paused, or cut off
 //! from the majority of the meta group. A node stays away until it has learned whether it was replaced as the

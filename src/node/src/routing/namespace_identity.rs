@@ -1,5 +1,5 @@
 //! Checks that the namespaces of a request are still those that its client meant
-//! (`docs/design/metadata.md`).
+//! (`docs/design/membership.md#cluster-metadata`).
 //!
 //! A namespace can be deleted, and its name or number reused, while a request runs. The metadata therefore
 //! records the *epoch* (a counter of namespace changes) of each namespace's last deletion. A group serves a

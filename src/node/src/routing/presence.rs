@@ -1,5 +1,5 @@
 //! Keeps a node from proposing the writes of a client that has moved on
-//! (`docs/design/client-failover.md`).
+//! (`docs/design/retries.md#redis-clients`).
 //!
 //! Such a client has sent them again elsewhere, and they have no idempotency key. After an interruption, a
 //! write is therefore proposed only once its connection has confirmed that the client is *present*.

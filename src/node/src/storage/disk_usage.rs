@@ -1,4 +1,5 @@
-//! The disk space that a node has, and the space that its data needs (`docs/design/resource-budgets.md`).
+//! The disk space that a node has, and the space that its data needs
+//! (`docs/design/memory.md#resource-budgets`).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! The registry of this node's frozen views: copy-on-write clones of a value or a whole group, from which
 //! streamed replies, backups and slot migrations read over several requests
-//! (`docs/design/large-values.md`).
+//! (`docs/design/data-structures.md#large-values`).
 //!
 //! A view shares its pages with the *map*, the group's in-memory data, so it costs nothing until its keys
 //! are written or deleted. The pages that only views retain are measured periodically, count towards the

@@ -1,5 +1,5 @@
 //! Delegated commits, which make forwarded scripts and cross-group writes exactly-once
-//! (`docs/design/exactly-once.md`).
+//! (`docs/design/retries.md#exactly-once-writes`).
 //!
 //! The client's node begins a *proposal* in a group, which gives the request a unique id there. It forwards
 //! the request with the proposal's *tag*, which contains that id. The receiving node commits the writes,

@@ -1,6 +1,6 @@
 //! Commits the idempotency record of a cross-group transaction atomically with its writes
-//! (`docs/design/idempotency.md`). The record stores the result, for every later *copy* of the request with
-//! the same idempotency key.
+//! (`docs/design/retries.md#idempotent-writes`). The record stores the result, for every later *copy* of the
+//! request with the same idempotency key.
 //!
 //! The record must contain the replies of all groups. Its group is therefore prepared last, and adds its
 //! own replies to those of the others. If another copy of the request has stored a record meanwhile, that

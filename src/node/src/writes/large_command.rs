@@ -1,4 +1,5 @@
-//! Writes a command that is too large for one log entry as several entries (`docs/design/large-values.md`).
+//! Writes a command that is too large for one log entry as several entries
+//! (`docs/design/data-structures.md#large-values`).
 //!
 //! The encoded command is first *staged*: it is stored in the group chunk by chunk, like a large string,
 //! which changes no key. One small proposal then executes it, so it is atomic and exactly-once like any

@@ -1,4 +1,5 @@
-//! Ensures that a write uses the current settings of its namespaces (`docs/design/metadata.md`).
+//! Ensures that a write uses the current settings of its namespaces
+//! (`docs/design/membership.md#cluster-metadata`).
 //!
 //! Each change to a namespace has an increasing number, its *epoch*. A write carries the epoch of each
 //! namespace's last change, according to this node's metadata. The leader refuses the write if its group

@@ -1,5 +1,5 @@
 //! Sends a batch of writes to its group's leader, exactly once even across leader changes
-//! (`docs/design/exactly-once.md`).
+//! (`docs/design/retries.md#exactly-once-writes`).
 //!
 //! Each attempt to execute a batch is a *proposal* with a unique id. The group stores the proposal's
 //! replies under that id until a later proposal acknowledges them. The id and these acknowledgements form

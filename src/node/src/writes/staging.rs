@@ -1,5 +1,6 @@
 //! *Stages* a large value: sends it to a group in chunks, one log entry each, so that one small command can
-//! then write it (`docs/design/large-values.md`). A staged value is replicated, but belongs to no key yet.
+//! then write it (`docs/design/data-structures.md#large-values`). A staged value is replicated, but belongs
+//! to no key yet.
 //!
 //! Staging changes no key, so every error is `not_applied`.
 

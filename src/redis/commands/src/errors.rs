@@ -6,7 +6,7 @@
 //!
 //! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port, which serves clients
 //! without cluster support, translates the errors of an unavailable group: see [`as_loading`],
-//! [`is_unconfirmed`] and `docs/design/client-failover.md`.
+//! [`is_unconfirmed`] and `docs/design/retries.md#redis-clients`.
 
 use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::outcome::Outcome;

@@ -1,5 +1,5 @@
 //! Large replies, which would stall the event loop or need a second copy in memory if they were handled in
-//! one piece (`docs/design/large-values.md`).
+//! one piece (`docs/design/data-structures.md#large-values`).
 //!
 //! `BuildCost` decides whether the reply to a read is built on another thread. `LargeReply` then encodes it
 //! piece by piece, so that the connection can send each piece as the client reads.

@@ -7,7 +7,7 @@
 //!
 //! The ledger is stored in the cluster, in the namespace `imports`. It consists of a header (`LedgerHead`)
 //! and an append-only log of chunks, each of which adds or removes key ids. Compaction writes a new
-//! generation of the log, and then switches the header to it. See `docs/design/backups-and-imports.md`.
+//! generation of the log, and then switches the header to it. See `docs/design/recovery.md#imports`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

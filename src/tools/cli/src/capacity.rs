@@ -6,8 +6,8 @@
 //! - Bytes per key: the memory accounting of the map that stores a node's entries, and the resident memory
 //!   of nodes with 3 million keys. The map packs small entries into blocks of memory, called pages.
 //! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
-//! - CPU time: `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may
-//!   need less.
+//! - CPU time: 64 clients on three nodes with `--groups 3`. The default of one group may need less
+//!   (`docs/reference/performance.md#requests-per-second`).
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Format, Output};

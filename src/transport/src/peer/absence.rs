@@ -1,5 +1,5 @@
 //! Both sides of an *absence*: a time in which a node did not run, for so long that its peers may have
-//! declared it down (`docs/design/client-failover.md`).
+//! declared it down (`docs/design/retries.md#redis-clients`).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

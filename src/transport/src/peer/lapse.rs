@@ -1,5 +1,5 @@
 //! Detects a *lapse*: a short silence of a peer that has promised statuses at the *quick rate*
-//! (`docs/design/failover.md`). Only fast elections act on a lapse.
+//! (`docs/design/consensus.md#failover`). Only fast elections act on a lapse.
 //!
 //! The silence is counted in *ticks* of one quick interval, which restart at each status. A pause of this
 //! process therefore counts as one tick, however long it is. This module does no I/O: events and times are

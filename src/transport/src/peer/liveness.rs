@@ -1,6 +1,6 @@
 //! Node liveness: a thread that sends the periodic status messages to the peers
-//! (`docs/design/failover.md`). It also does so while this node's event loop is stalled, so that peers do
-//! not mistake one slow command for a failure or for a slow network.
+//! (`docs/design/consensus.md#failover`). It also does so while this node's event loop is stalled, so that
+//! peers do not mistake one slow command for a failure or for a slow network.
 //!
 //! The thread drives the connections of [`Lane::Liveness`], both those that this node has opened and those
 //! that it has accepted. So an established connection needs the event loop of neither node. A dead or

@@ -1,5 +1,5 @@
 //! The *quick rate*: extra statuses between the periodic ones, by which a peer detects a
-//! [lapse](super::lapse) of this node (`docs/design/failover.md`).
+//! [lapse](super::lapse) of this node (`docs/design/consensus.md#failover`).
 //!
 //! Both tasks of this module run on the liveness thread, so a stalled event loop causes no lapse and detects
 //! none. Neither task wakes while no node uses the quick rate.

@@ -1,6 +1,6 @@
-//! A workload for idempotent writes (`docs/design/idempotency.md`). It sends several delayed copies of each
-//! request to different nodes, and pauses the coordinators of transactions between their steps. Some callers
-//! hang up before their response, and some plans run `FLUSHALL` between the copies.
+//! A workload for idempotent writes (`docs/design/retries.md#idempotent-writes`). It sends several delayed
+//! copies of each request to different nodes, and pauses the coordinators of transactions between their
+//! steps. Some callers hang up before their response, and some plans run `FLUSHALL` between the copies.
 //!
 //! [`checks`] compares the results of all copies with each other and with the final state. A request may
 //! state until when it is valid, and groups refuse copies that arrive later. After the faults, every node

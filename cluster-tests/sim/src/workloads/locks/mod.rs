@@ -1,6 +1,7 @@
-//! A workload for the queues of distributed locks (`docs/design/locks.md`). A client waits for a lock in a
-//! series of *calls*, which keep its place. It sends *copies* of each call, with one idempotency key, to
-//! several nodes, and some of them arrive late. Clients leave while they wait, and pause between calls.
+//! A workload for the queues of distributed locks (`docs/design/leases-and-locks.md#lock-queues`). A client
+//! waits for a lock in a series of *calls*, which keep its place. It sends *copies* of each call, with one
+//! idempotency key, to several nodes, and some of them arrive late. Clients leave while they wait, and pause
+//! between calls.
 //!
 //! [`history`] checks mutual exclusion, the fencing tokens and the refusals. [`progress`] checks that a free
 //! lock is granted to a live waiter. Meanwhile [`cache`] fills, flushes and invalidates the lock's namespace.

@@ -1,4 +1,5 @@
-//! Delivers Pub/Sub messages to every other node exactly once and in order (`docs/design/pipelines.md`).
+//! Delivers Pub/Sub messages to every other node exactly once and in order
+//! (`docs/design/request-path.md#pubsub`).
 //!
 //! Each peer has an outbox of numbered messages, which are sent in batches until the peer acknowledges them.
 //! A publisher waits for the peers that are alive. For the others, the outbox keeps a limited backlog. If

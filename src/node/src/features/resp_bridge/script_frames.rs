@@ -1,5 +1,6 @@
 //! Forwards Lua scripts to the leader of their keys. Concurrent scripts for the same leader share one RPC,
-//! called a *frame* (`docs/design/scripting.md`). This file has both the sending and the receiving side.
+//! called a *frame* (`docs/design/transactions.md#scripts`). This file has both the sending and the receiving
+//! side.
 //!
 //! The scripts of a frame are independent, and each has its own response. A response that is late or large
 //! is *deferred*: the leader returns a ticket in its place, with which the sender requests it separately.

@@ -1,5 +1,5 @@
 //! Writes with an `Idempotency-Key`: any number of copies take effect at most once, and get the same stored
-//! result (`docs/design/idempotency.md`).
+//! result (`docs/design/retries.md#idempotent-writes`).
 
 mod batches;
 mod budget;

@@ -1,4 +1,4 @@
-//! Delivers the Pub/Sub messages of transactions in commit order. See `docs/design/pipelines.md`.
+//! Delivers the Pub/Sub messages of transactions in commit order. See `docs/design/request-path.md#pubsub`.
 //!
 //! Messages bypass the Raft log, so those of two transactions that write the same key could otherwise reach
 //! a subscriber in the wrong order. The sender therefore first *announces* the keys that it will write to

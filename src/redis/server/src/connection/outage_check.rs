@@ -1,8 +1,8 @@
 //! Refuses a whole pipeline if it needs a group without a quorum, before any of its writes is applied.
 //!
 //! Some client libraries repeat a whole pipeline if one command fails, and would thus apply its writes to
-//! the healthy groups twice (`docs/design/client-failover.md`). Commands are examined only while an outage
-//! is known. The refusal is stored in `Session::batch_refusal`, and the executor returns it for each
+//! the healthy groups twice (`docs/design/retries.md#redis-clients`). Commands are examined only while an
+//! outage is known. The refusal is stored in `Session::batch_refusal`, and the executor returns it for each
 //! command that uses data.
 
 use std::future::poll_fn;

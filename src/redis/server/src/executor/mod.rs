@@ -7,8 +7,8 @@
 //! that cannot join any run, such as a script, is executed alone (`unbatched.rs`).
 //!
 //! If a run has a write, its reads and transactions go through the Raft log too, which keeps them in order
-//! (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some commands can do
-//! either.
+//! (`docs/design/request-path.md#pipelines`). A command's plan decides whether it writes, because some
+//! commands can do either.
 //!
 //! To *plan* a command is to translate it into reads or writes of keys, without executing them. A
 //! *read-through loader*, if the namespace has one, fetches missing keys from the *origin*, the database

@@ -1,5 +1,5 @@
 //! Imports the data files that a Redis has left in the data directory of a new single node
-//! (`docs/design/backups-and-imports.md`).
+//! (`docs/design/recovery.md#replacing-a-redis`).
 //!
 //! A private node, which no client or peer knows, loads the files into a subdirectory. Renaming that
 //! subdirectory commits the import, and its contents then move up into the data directory. A crash before the

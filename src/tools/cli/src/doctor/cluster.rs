@@ -537,7 +537,7 @@ fn versions(cluster: &ClusterView) -> Vec<Finding> {
 
     if nodes.iter().any(|node| node.state == NodeState::Down && node.protocol_version.is_some()) {
         let hint = "upgrade the nodes with the older build, which cannot run at the cluster's version \
-            (docs/operations/rolling-upgrades.md)";
+            (docs/operations/availability.md#rolling-upgrades)";
         check.problem(format!("the nodes have incompatible protocol versions: {by_protocol}"), hint);
     } else if releases.len() > 1 || protocols.len() > 1 {
         let running: Vec<NodeId> = nodes.iter().filter(is_reachable).map(|node| node.id).collect();

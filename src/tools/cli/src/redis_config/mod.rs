@@ -1,5 +1,5 @@
 //! Redis's configuration: `redis.conf`, the flags of `redis-server`, and `quorate config from-redis`
-//! (`docs/design/backups-and-imports.md`).
+//! (`docs/design/recovery.md#replacing-a-redis`).
 //!
 //! [`syntax`] reads the directives, [`directives`] says how each is treated, and [`translation`] converts
 //! them to Quorate's settings. These settings have the lowest precedence, so Quorate's own environment

@@ -1,6 +1,6 @@
 //! Shared batches, in which concurrent scripts on different keys have one overlay (their private copies of
 //! keys) and one commit. Creating and committing an overlay costs about as much as running a short script,
-//! so sharing it saves much of the work (`docs/design/scripting.md`).
+//! so sharing it saves much of the work (`docs/design/transactions.md#scripts`).
 //!
 //! The scheduler has a queue for each first key of a script. Each script in a shared batch is at the head
 //! of its own queue. Only later scripts on that key wait behind it, and two batches never have a first key
