@@ -190,7 +190,7 @@ fn older_fill_lease_keeps_invalidations_until_they_fill_half_of_the_table() {
     leader.time_ms = 10 * OLD_FILL_LEASE_MS;
     leader.invalidate(7..8);
 
-    // Only the five invalidations from before the lease are dropped, and a purge without effect is not logged.
+    // Only the five invalidations from before the lease are dropped. A purge without effect is not logged.
     leader.finish();
     assert_eq!(leader.stored(), (1, 3));
     assert_eq!(leader.scan_later(), 0);
