@@ -8,13 +8,15 @@ mod driver;
 mod load;
 mod replay;
 mod report;
+mod result_table;
 mod schedule;
 mod store;
+mod test_data;
 
 use clap::Parser;
-// Only `benches/` uses it, which `cargo test` does not build, so Cargo would report it as unused.
+// Only `benches/` uses them, which `cargo test` does not build, so Cargo would report them as unused.
 #[cfg(test)]
-use divan as _;
+use {divan as _, quorate_node as _};
 
 use crate::load::arguments::LoadArguments;
 use crate::replay::ReplayArguments;

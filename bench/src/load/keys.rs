@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::store::test_data::{self, mix};
+use crate::test_data::{self, mix};
 
 /// The number of decimal digits in `u64::MAX`.
 const DIGITS_MAX: usize = 20;

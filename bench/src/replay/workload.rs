@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::ReplayArguments;
 use crate::load::zipf::Zipf;
-use crate::store::test_data::mix;
+use crate::test_data::mix;
 
 /// The keys that are never read are numbered from here, above all keys of a trace or a distribution.
 const FIRST_UNREAD_KEY: u64 = 1 << 32;

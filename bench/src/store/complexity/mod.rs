@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use quorate_commands::protocol::Value;
+use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 
 use self::cases::CASES;
 use self::executor::Executor;
-use super::map::cpu_time;
-use super::result_table::{self, Table};
+use crate::result_table::{self, Table};
 
 /// The maximum number of times that a case is repeated. Only the fastest time counts, because the first
 /// write to copy-on-write data also pays for copying it.
@@ -96,6 +96,12 @@ pub(crate) fn run(arguments: &ComplexityArguments, json: bool) -> anyhow::Result
 
 fn cases() -> impl Iterator<Item = (Complexity, &'static str)> {
     CASES.iter().flat_map(|(complexity, cases)| cases.iter().map(move |case| (*complexity, *case)))
+}
+
+/// Returns the CPU time that this thread has used.
+fn cpu_time() -> Duration {
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(used.tv_sec as u64, used.tv_nsec as u32)
 }
 
 /// The keys that [`cases`](mod@cases) describes, at one size.

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 
 /// The number of decimals for non-integer values.
@@ -26,18 +25,6 @@ impl Table {
     pub(crate) fn row(&mut self, cells: Vec<Value>) {
         assert_eq!(cells.len(), self.columns.len(), "a row of {:?} has as many cells as columns", self.title);
         self.rows.push(cells);
-    }
-
-    /// The cell of a column.
-    #[cfg(test)]
-    pub(crate) fn cell(&self, row: usize, column: &str) -> &Value {
-        let at = self.columns.iter().position(|name| *name == column).expect("a column of that name");
-        &self.rows[row][at]
-    }
-
-    #[cfg(test)]
-    pub(crate) fn len(&self) -> usize {
-        self.rows.len()
     }
 
     fn to_json(&self) -> Value {
@@ -71,15 +58,6 @@ fn format_cell(cell: &Value) -> String {
     }
 }
 
-/// The columns [`quantiles`] fills, µs.
-pub(crate) const QUANTILES: [&str; 4] = ["p50_us", "p99_us", "p99.9_us", "max_us"];
-
-/// p50, p99, p99.9 and maximum.
-pub(crate) fn quantiles(histogram: &Histogram<u64>) -> Vec<Value> {
-    let at = |quantile| json!(histogram.value_at_quantile(quantile));
-    vec![at(0.5), at(0.99), at(0.999), json!(histogram.max())]
-}
-
 /// Prints tables to stdout: as text, or as one JSON array.
 pub(crate) fn print(tables: &[Table], json: bool) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
@@ -91,13 +69,6 @@ pub(crate) fn print(tables: &[Table], json: bool) -> anyhow::Result<()> {
         out.write_all(texts.join("\n").as_bytes())?;
     }
     Ok(())
-}
-
-/// Prints one value as a line of JSON, for a parent process to read.
-pub(crate) fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
-    let mut out = std::io::stdout().lock();
-    serde_json::to_writer(&mut out, value)?;
-    Ok(writeln!(out)?)
 }
 
 #[cfg(test)]
