@@ -27,6 +27,11 @@ pub const REDIS_COMMANDS_MAX: usize = 10_000;
 pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
+/// Largest value that a batch reads through the Raft log, between two writes of its key. Every replica stores
+/// the reply of such a read.
+pub const BATCH_LOGGED_VALUE_BYTES_MAX: usize = 16 << 10;
+/// Maximum estimated size of all values that a batch reads through the log of one group.
+pub const BATCH_LOGGED_BYTES_MAX: usize = 1 << 20;
 /// The largest value that a shared read returns, in bytes. A larger one would delay the other reads.
 pub const SHARED_VALUE_BYTES_MAX: usize = 64 << 10;
 /// How long an HTTP client may take to send the head of a request, or stay idle between two requests. A load

@@ -2,7 +2,7 @@
 //! its own status.
 //!
 //! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the
-//! operations of each group are split into *runs* of consecutive reads or consecutive writes, which execute
+//! operations of each group are split into [*runs*](super::batch_runs) of reads or of writes, which execute
 //! one after the other. (With `consistency=local`, a replica may not have applied the previous run yet.) An
 //! invalid operation gets its own 400 and does not affect the others. A malformed body is rejected before
 //! anything executes.
@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::{Caller, KeyAccess};
-use quorate_node::{IdempotentBatch, NameResolution, Read, WriteOk};
+use quorate_node::{Consistency, IdempotentBatch, NameResolution, Read, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Condition, Get, IdempotentRequest, Reply};
@@ -30,6 +30,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
+use super::batch_runs::{self, KeyUse, Run};
 use super::shared_reads::{self, SharedResult};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
@@ -83,7 +84,7 @@ struct Placed {
     request: Option<(Key, Box<IdempotentRequest>)>,
 }
 
-/// How an operation is executed. Consecutive operations of the same kind form a run.
+/// How an operation is executed. Operations that are all of one kind form one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunKind {
     Invalid,
@@ -433,51 +434,99 @@ async fn run_in_order(
     keyed: Option<&IdempotentBatch<'_>>,
     operations: &[&Placed],
 ) -> Vec<ItemResult> {
-    let node = &batch.app.node;
     let mut results = Vec::with_capacity(operations.len());
-
-    for run in operations.chunk_by(|a, b| a.kind() == b.kind()) {
-        let mut valid = Vec::with_capacity(run.len());
-        for placed in run {
-            match &placed.operation {
-                Ok(operation) => valid.push(operation),
-                Err(error) => {
-                    if let Some((keyed, (key, request))) = keyed.zip(placed.request.as_ref()) {
-                        keyed.record_refusal(key, request, error);
-                    }
-                    results.push(Err(error.clone()));
+    let mut valid = Vec::with_capacity(operations.len());
+    for &placed in operations {
+        match &placed.operation {
+            Ok(operation) => valid.push((placed, operation)),
+            Err(error) => {
+                if let Some((keyed, (key, request))) = keyed.zip(placed.request.as_ref()) {
+                    keyed.record_refusal(key, request, error);
                 }
-            }
-        }
-
-        match (run[0].kind(), keyed) {
-            (RunKind::Invalid, _) => {}
-            (RunKind::Read, _) => execute_reads(batch, keyed, &valid, &mut results).await,
-            (RunKind::Stored, Some(keyed)) => {
-                let requests = run.iter().filter_map(|placed| Some(placed.request.as_ref()?.1.clone()));
-                let written =
-                    keyed.write(valid.iter().map(|operation| operation.command()).zip(requests).collect());
-
-                let mut budget = YieldBudget::start();
-                for (operation, written) in valid.iter().zip(written.await) {
-                    results.push(written.and_then(|written| stored_item(batch.app, operation, written)));
-                    budget.yield_if_exhausted().await;
-                }
-            }
-            (RunKind::Write | RunKind::Stored, _) => {
-                let commands: Vec<Command> = valid.iter().map(|operation| operation.command()).collect();
-                let written = node.write_many(&commands, batch.deadline).await;
-
-                let mut budget = YieldBudget::start();
-                for ((operation, command), written) in valid.iter().zip(&commands).zip(written) {
-                    let item = written.and_then(|written| write_item(operation.target(), command, &written));
-                    results.push(item.map(|json| Executed { json, is_stored: None }));
-                    budget.yield_if_exhausted().await;
-                }
+                results.push((placed.position, Err(error.clone())));
             }
         }
     }
-    results
+
+    for Run { is_logged, positions } in runs_of(batch.app, &valid) {
+        let (placed, run): (Vec<&Placed>, Vec<&BatchOperation>) =
+            positions.iter().map(|&at| valid[at]).unzip();
+        let mut own = Vec::with_capacity(run.len());
+        match keyed {
+            _ if !is_logged => execute_reads(batch, keyed, &run, &mut own).await,
+            Some(keyed) => execute_stored(batch, keyed, &placed, &run, &mut own).await,
+            None => execute_writes(batch, &run, &mut own).await,
+        }
+        results.extend(placed.iter().map(|placed| placed.position).zip(own));
+    }
+
+    results.sort_by_key(|(position, _)| *position);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+fn runs_of(app: &AppState, valid: &[(&Placed, &BatchOperation)]) -> Vec<Run> {
+    let Some((first, _)) = valid.first() else { return Vec::new() };
+    if valid.iter().all(|(placed, _)| placed.kind() == first.kind()) {
+        return vec![Run { is_logged: first.kind() != RunKind::Read, positions: (0..valid.len()).collect() }];
+    }
+
+    let mut uses = Vec::with_capacity(valid.len());
+    for (placed, operation) in valid {
+        let key_use = match operation {
+            _ if placed.request.is_some() => KeyUse::Stored,
+            BatchOperation::Write(_, command) => KeyUse::Write(command),
+            // After a logged read, a `local` one could return an older value.
+            BatchOperation::Read(_, read) if read.consistency == Consistency::Local => KeyUse::Read,
+            BatchOperation::Read(..) => KeyUse::LoggableRead,
+        };
+        uses.push((&operation.target().key, key_use));
+    }
+
+    let node = &app.node;
+    batch_runs::divide(&uses, |key| {
+        let has_replica = node.group_of(key).is_ok_and(|group| node.storage().has_replica(group));
+        has_replica.then(|| node.estimate_read_bytes(key, &ValuePart::Full))
+    })
+}
+
+/// Executes a run of operations whose results are stored.
+async fn execute_stored(
+    batch: Batch<'_>,
+    keyed: &IdempotentBatch<'_>,
+    placed: &[&Placed],
+    run: &[&BatchOperation],
+    results: &mut Vec<ItemResult>,
+) {
+    let requests = placed.iter().filter_map(|placed| Some(placed.request.as_ref()?.1.clone()));
+    let written = keyed.write(run.iter().map(|operation| operation.command()).zip(requests).collect());
+
+    let mut budget = YieldBudget::start();
+    for (operation, written) in run.iter().zip(written.await) {
+        results.push(written.and_then(|written| {
+            let stored = written.is_stored;
+            logged_item(batch.app, operation, written, Some(stored))
+        }));
+        budget.yield_if_exhausted().await;
+    }
+}
+
+/// Executes a run of writes and logged reads.
+async fn execute_writes(batch: Batch<'_>, run: &[&BatchOperation], results: &mut Vec<ItemResult>) {
+    let commands: Vec<Command> = run.iter().map(|operation| operation.command()).collect();
+    let written = batch.app.node.write_many(&commands, batch.deadline).await;
+
+    let mut budget = YieldBudget::start();
+    for (operation, written) in run.iter().zip(written) {
+        results.push(match (operation, written) {
+            (BatchOperation::Write(target, command), Ok(written)) => {
+                write_item(target, command, &written).map(|json| Executed { json, is_stored: None })
+            }
+            (BatchOperation::Write(..), Err(error)) => Err(error),
+            (BatchOperation::Read(..), Ok(written)) => logged_item(batch.app, operation, written, None),
+            (BatchOperation::Read(..), Err(error)) => Err(error.without_outcome()),
+        });
+        budget.yield_if_exhausted().await;
+    }
 }
 
 async fn execute_reads(
@@ -530,9 +579,14 @@ impl Preview {
     }
 }
 
-/// Returns the result of an operation of the kind `RunKind::Stored`, which says whether it really is stored.
-fn stored_item(app: &AppState, operation: &BatchOperation, mut written: WriteOk) -> ItemResult {
-    let stored = written.is_stored;
+/// Returns the result of an operation that has gone through the log. For one of the kind `RunKind::Stored`,
+/// `is_stored` says whether it really is stored.
+fn logged_item(
+    app: &AppState,
+    operation: &BatchOperation,
+    mut written: WriteOk,
+    is_stored: Option<bool>,
+) -> ItemResult {
     let meta = ResponseMeta::from_write(&written);
     app.node.count_lookups(std::slice::from_ref(&written.reply));
 
@@ -547,11 +601,12 @@ fn stored_item(app: &AppState, operation: &BatchOperation, mut written: WriteOk)
         Reply::Found(entry) => response::from_read(operation.target(), &meta, entry.as_deref()),
         _ => response::from_write(operation.target(), &operation.command(), &written),
     };
-    let json = match response {
-        Ok(response) => success(meta, &response, preview, Some(stored)),
-        Err(error) => json_text(&Problem::marked(&error, stored)),
+    let json = match (response, is_stored) {
+        (Ok(response), _) => success(meta, &response, preview, is_stored),
+        (Err(error), Some(is_stored)) => json_text(&Problem::marked(&error, is_stored)),
+        (Err(error), None) => problem(&error),
     };
-    Ok(Executed { json: json?, is_stored: Some(stored) })
+    Ok(Executed { json: json?, is_stored })
 }
 
 /// Returns the result of a successful read. `entry` is `None` if the key does not exist.

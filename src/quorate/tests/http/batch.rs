@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, EntryCounter};
 
 async fn run(client: &Client, operations: Value) -> Vec<Value> {
     let body = json!({ "operations": operations }).to_string();
@@ -118,6 +118,45 @@ async fn a_full_batch_over_many_keys_keeps_its_order() {
     let gets: Vec<_> = (0..1000).map(|n| json!({"op": "get", "key": format!("k{n}")})).collect();
     for (n, result) in run(client, json!(gets)).await.iter().enumerate() {
         assert_eq!(result["value"], n);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn alternating_reads_and_writes_share_log_entries() {
+    let cluster = Cluster::with_groups(1, 3).await;
+    let client = cluster.client(0);
+
+    // With and without an idempotency key, each pair has its own key, or all pairs share a few.
+    for (round, (is_keyed, keys)) in
+        [(false, 500), (false, 2), (true, 500), (true, 2)].into_iter().enumerate()
+    {
+        for reads_first in [false, true] {
+            let mut operations = Vec::new();
+            for number in 0..500 {
+                let key = format!("{round}:{reads_first}:{}", number % keys);
+                let mut pair =
+                    [json!({"op": "set", "key": key, "value": number}), json!({"op": "get", "key": key})];
+                pair.rotate_left(reads_first.into());
+                operations.extend(pair);
+            }
+
+            let body = json!({ "operations": operations }).to_string();
+            let idempotency_key = format!("{round}-{reads_first}");
+            let header = [("idempotency-key", idempotency_key.as_str())];
+            let headers = if is_keyed { &header[..] } else { &[] };
+            let entries = EntryCounter::start(client).await;
+            let response = client.send("POST", "/v1/batch", headers, body).await.json(200);
+            let entries = entries.count().await;
+            assert!(entries <= 10, "{entries} entries in round {round}");
+
+            for (number, pair) in response["results"].as_array().unwrap().chunks(2).enumerate() {
+                let (read, expected) =
+                    if reads_first { (&pair[0], number.checked_sub(keys)) } else { (&pair[1], Some(number)) };
+                assert_eq!(read["value"], json!(expected), "round {round}: {read}");
+                assert_eq!(read["status"], if expected.is_some() { 200 } else { 404 });
+            }
+        }
     }
     cluster.stop().await;
 }
