@@ -110,10 +110,10 @@ pub trait ApplyObserver: Send + Sync {
 }
 
 fn collect_read_keys(command: &Command, keys: &mut Vec<Key>) {
-    if let Command::Get(get) = command
-        && get.part.is_use()
-    {
-        keys.push(get.key.clone());
+    match command {
+        Command::Get(get) if get.part.is_use() => keys.push(get.key.clone()),
+        Command::PfCount(count) => keys.push(count.key.clone()),
+        _ => {}
     }
     for nested in command.nested() {
         collect_read_keys(nested, keys);

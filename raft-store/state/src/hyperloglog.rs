@@ -30,6 +30,10 @@ const SPARSE_REGISTER_MAX: u8 = 32;
 /// Header flag that marks the cached cardinality as invalid.
 const CACHE_INVALID: u8 = 0x80;
 
+/// The number of registers with each rank, from 0 (empty) to the highest that six bits can store. The
+/// cardinality depends only on these numbers.
+pub type RankCounts = [u32; 64];
+
 /// The decoded registers of a HyperLogLog.
 #[derive(Debug)]
 pub struct Registers {
@@ -62,6 +66,15 @@ impl Registers {
         }
     }
 
+    /// Counts the registers with each rank.
+    pub fn rank_counts(&self) -> RankCounts {
+        let mut counts = [0; _];
+        for (rank, len) in runs(&self.values) {
+            counts[usize::from(rank)] += len as u32;
+        }
+        counts
+    }
+
     /// Returns the rank in each register.
     pub fn ranks(&self) -> &[u8] {
         &self.values
@@ -90,6 +103,25 @@ impl Registers {
             None => header(DENSE).into_iter().chain(to_dense(&self.values)).collect(),
         }
     }
+}
+
+/// Counts the registers with each rank in a stored HyperLogLog. A dense one is not decoded for that.
+///
+/// # Errors
+/// As for [`Registers::decode`].
+pub fn rank_counts(value: &[u8]) -> Result<RankCounts, Rejection> {
+    if !is_dense(value) {
+        return Ok(Registers::decode(value)?.rank_counts());
+    }
+
+    // Neighbours often have the same rank. With a table for each, an increment need not wait for the last.
+    let mut tables: [RankCounts; 4] = [[0; _]; _];
+    for three in value[HEADER_BYTES..].as_chunks().0 {
+        for (table, rank) in tables.iter_mut().zip(unpack(three)) {
+            table[usize::from(rank)] += 1;
+        }
+    }
+    Ok(std::array::from_fn(|rank| tables.iter().map(|table| table[rank]).sum()))
 }
 
 /// Adds the elements with these hashes to a stored HyperLogLog. Returns the new value, or `None` if the value
@@ -151,8 +183,12 @@ fn is_dense(value: &[u8]) -> bool {
 }
 
 fn from_dense(bytes: &[u8]) -> Vec<u8> {
-    let four = |&[a, b, c]: &[u8; 3]| [a & 63, a >> 6 | (b & 15) << 2, b >> 4 | (c & 3) << 4, c >> 2];
-    bytes.as_chunks().0.iter().flat_map(four).collect()
+    bytes.as_chunks().0.iter().flat_map(unpack).collect()
+}
+
+/// Returns the four registers in three bytes of the dense encoding.
+fn unpack(&[a, b, c]: &[u8; 3]) -> [u8; 4] {
+    [a & 63, a >> 6 | (b & 15) << 2, b >> 4 | (c & 3) << 4, c >> 2]
 }
 
 fn to_dense(registers: &[u8]) -> impl Iterator<Item = u8> {
@@ -186,18 +222,30 @@ fn from_sparse(mut bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the sparse encoding, or `None` if it exceeds the sparse limits.
 fn to_sparse(registers: &[u8]) -> Option<Vec<u8>> {
-    let mut runs = Vec::new();
-    for run in registers.chunk_by(|one, next| one == next) {
-        match (run[0], run.len() - 1) {
-            (0, more @ ..64) => runs.push(more as u8),
-            (0, more) => runs.extend([0x40 | (more >> 8) as u8, more as u8]),
-            (value @ ..=SPARSE_REGISTER_MAX, _) => {
-                runs.extend(run.chunks(4).map(|some| 0x80 | (value - 1) << 2 | (some.len() - 1) as u8));
+    let mut bytes = Vec::new();
+    for (rank, len) in runs(registers) {
+        match (rank, len - 1) {
+            (0, more @ ..64) => bytes.push(more as u8),
+            (0, more) => bytes.extend([0x40 | (more >> 8) as u8, more as u8]),
+            (..=SPARSE_REGISTER_MAX, more) => {
+                bytes.extend((0..len).step_by(4).map(|at| 0x80 | (rank - 1) << 2 | (more - at).min(3) as u8));
             }
             _ => return None,
         }
     }
-    (runs.len() <= SPARSE_BYTES_MAX).then_some(runs)
+    (bytes.len() <= SPARSE_BYTES_MAX).then_some(bytes)
+}
+
+/// Returns the rank and the length of each run of equal registers. Most registers of a sparse HyperLogLog are
+/// in long runs of zeros, so eight are compared at a time.
+fn runs(mut registers: &[u8]) -> impl Iterator<Item = (u8, usize)> {
+    std::iter::from_fn(move || {
+        let rank = *registers.first()?;
+        let mut len = 8 * registers.as_chunks().0.iter().take_while(|eight| **eight == [rank; 8]).count();
+        len += registers[len..].iter().take_while(|other| **other == rank).count();
+        registers = &registers[len..];
+        Some((rank, len))
+    })
 }
 
 /// A. Appleby's `MurmurHash64A`, with the seed that Redis uses for HyperLogLog.
@@ -250,6 +298,25 @@ mod tests {
             assert_eq!(after, of(0..5_000).encode(), "{count}");
             assert_eq!(add(&after, &hashes), Ok(None));
         }
+    }
+
+    #[test]
+    fn ranks_are_counted_in_both_encodings() {
+        for count in [0, 1, 1_000, 100_000] {
+            let registers = of(0..count);
+            let expected: RankCounts = std::array::from_fn(|rank| {
+                registers.values.iter().filter(|own| usize::from(**own) == rank).count() as u32
+            });
+            assert_eq!(registers.rank_counts(), expected, "{count}");
+            assert_eq!(rank_counts(&registers.encode()), Ok(expected), "{count}");
+        }
+    }
+
+    #[test]
+    fn long_run_of_one_rank_is_encoded_in_fours() {
+        let mut registers = Registers::empty();
+        registers.values[..9].fill(2);
+        assert_eq!(registers.encode()[HEADER_BYTES..], [0x87, 0x87, 0x84, 0x7f, 0xf6]);
     }
 
     #[test]

@@ -126,7 +126,8 @@ pub fn operation_error(operation: &Operation) -> Error {
     error
 }
 
-pub(crate) fn contention_timeout() -> Error {
+/// Returns the error for a request whose keys other transactions kept changing or locking until its deadline.
+pub fn contention_timeout() -> Error {
     let detail = "other transactions changed or locked the keys until the deadline; try again";
     Error::not_applied(ErrorKind::Timeout, detail)
 }

@@ -485,6 +485,7 @@ fn bits_or_hyperloglog() -> impl Strategy<Value = Command> {
             .prop_map(|(operator, to, from, len_max)| Command::BitOp(BitOp { operator, to, from, len_max })),
         (key(), prop::collection::vec(prop_oneof![1..4u64, any::<u64>()], 0..3), len_max())
             .prop_map(|(key, hashes, len_max)| Command::PfAdd(PfAdd { key, hashes, len_max })),
+        key().prop_map(|key| Command::PfCount(PfCount { key })),
         (key(), sources(), len_max()).prop_map(|(to, from, len_max)| Command::PfMerge(PfMerge {
             to,
             from,

@@ -290,7 +290,7 @@ impl Command {
     /// Returns whether the reply may contain stored data, and so be far larger than the command.
     pub fn may_return_data(&self) -> bool {
         match self {
-            Self::Get(_) | Self::MoveElement(_) | Self::ReadGroup(_) => true,
+            Self::Get(_) | Self::PfCount(_) | Self::MoveElement(_) | Self::ReadGroup(_) => true,
             // A command that adds elements returns only a number or an id.
             Self::OnCollection(_) => self.own_growth() != Growth::Data,
             _ => self.nested().any(Self::may_return_data),

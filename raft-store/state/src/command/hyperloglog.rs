@@ -1,4 +1,4 @@
-//! The commands that modify a HyperLogLog.
+//! The commands on HyperLogLogs.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};
 use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply};
-use crate::hyperloglog::{self, REGISTERS, Registers, index_and_rank, murmur_hash};
-use crate::map::{KeyLocation, TtlMap};
+use crate::collection::CollectionReply;
+use crate::hyperloglog::{self, REGISTERS, RankCounts, Registers, index_and_rank, murmur_hash};
+use crate::map::{KeyLocation, TtlMap, ValuePart};
+use crate::reply_budget::ReplyBudget;
 
 /// Add elements to a HyperLogLog, which is created if the key is missing. The reply is [`Reply::Written`]. If
 /// no register changes, nothing is written, and the reply is [`Reply::Length`].
@@ -69,6 +71,72 @@ impl ReplicatedCommand for PfAdd {
         ValueEdit::replacing(current, after, self.len_max)?
             .write(map, at, self.bytes(), changed, |_| ())
             .map(Reply::Written)
+    }
+}
+
+/// Count the registers of a HyperLogLog by their ranks, in a pipeline that also writes. Nothing changes.
+///
+/// The reply is that of a [`Get`](super::Get) of the metadata, with the counts as the value. Every replica
+/// stores that reply, and the counts take under a hundredth of the 12 KiB of the registers. The command needs
+/// cluster version 4.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PfCount {
+    /// The key.
+    pub key: Key,
+}
+
+impl PfCount {
+    /// Encodes the value of the reply.
+    pub(crate) fn encode_counts(counts: Result<RankCounts, Rejection>) -> Bytes {
+        let list = |counts: RankCounts| {
+            let used = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+            let number = |count: &u32| CollectionReply::Int((*count).into());
+            CollectionReply::List(counts[..used].iter().map(number).collect())
+        };
+        counts.map_or_else(CollectionReply::Rejected, list).encode()
+    }
+
+    /// Decodes the value of the reply.
+    ///
+    /// # Errors
+    /// If the key's value is not a valid HyperLogLog, or the reply is malformed.
+    pub fn decode_counts(value: Bytes) -> Result<RankCounts, Rejection> {
+        let numbers = match CollectionReply::decode(value) {
+            Ok(CollectionReply::List(numbers)) => numbers,
+            Ok(CollectionReply::Rejected(rejection)) => return Err(rejection),
+            _ => return Err(Rejection::WrongContent),
+        };
+
+        let mut counts: RankCounts = [0; _];
+        for (count, number) in counts.iter_mut().zip(numbers) {
+            let CollectionReply::Int(number) = number else { return Err(Rejection::WrongContent) };
+            *count = u32::try_from(number).map_err(|_| Rejection::WrongContent)?;
+        }
+        Ok(counts)
+    }
+}
+
+impl ReplicatedCommand for PfCount {
+    const TAG: u8 = 46;
+    const NAME: &str = "pf_count";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Reads)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let Some(found) = map.admit(KeyLocation::of(&self.key), Condition::None)? else {
+            return Ok(Reply::Found(None));
+        };
+        let counts = if found.record.is_collection {
+            Err(Rejection::WrongType)
+        } else {
+            found.uncompressed().and_then(|value| hyperloglog::rank_counts(&value))
+        };
+
+        let mut entry = found.to_part(&ValuePart::Metadata, &mut ReplyBudget::default());
+        entry.value = Self::encode_counts(counts);
+        Ok(Reply::Found(Some(Box::new(entry))))
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) use fill::fill_token;
 pub use fill::{Fill, RenewFillLease};
 pub use get::Get;
 pub use guarded::{Guarded, ReplyShape, StoreResult};
-pub use hyperloglog::{PfAdd, PfMerge};
+pub use hyperloglog::{PfAdd, PfCount, PfMerge};
 pub(crate) use idempotency_record::RecordHead;
 pub use idempotency_record::{IdempotencyRecord, IdempotentRequest, RecordTerms};
 pub use if_then_else::Branch;
@@ -166,6 +166,8 @@ commands! {
     BitOp,
     /// Add elements to a HyperLogLog.
     PfAdd,
+    /// Count the registers of a HyperLogLog by their ranks, within a pipeline.
+    PfCount,
     /// Merge HyperLogLogs into one.
     PfMerge,
     /// Increment a decimal number.

@@ -116,10 +116,16 @@ impl ReplicatedCommand for MoveElement {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         // The group must own both keys, even if there is no element to move.
-        map.admit(KeyLocation::of(&self.to), Condition::None)?;
-        // A rejected command must change nothing, so first try all steps on a temporary copy of the two
-        // keys.
-        map.dry_run(&BTreeSet::from([&self.from, &self.to]), |scratch| self.execute(scratch))?;
+        let to = KeyLocation::of(&self.to);
+        map.admit(to, Condition::None)?;
+
+        // A rejected command must change nothing. If a step after the first may fail, all steps are therefore
+        // tried on a temporary copy of the two keys, which costs more than the move. A list accepts any element.
+        let is_pushed = matches!(self.push.0.name, "lpush" | "rpush")
+            && map.admit(to, Condition::CollectionOrAbsent(self.push.0.kind())).is_ok();
+        if !is_pushed {
+            map.dry_run(&BTreeSet::from([&self.from, &self.to]), |scratch| self.execute(scratch))?;
+        }
         self.execute(map)
     }
 }

@@ -42,6 +42,7 @@ impl Command {
             Self::IncrFloat(incr) => scan_bytes(&incr.key).saturating_add(DECIMAL_WORK_BYTES),
             // A HyperLogLog is decoded into one byte per register.
             Self::PfAdd(add) => scan_bytes(&add.key).max(REGISTERS),
+            Self::PfCount(count) => scan_bytes(&count.key).max(REGISTERS),
             // These commands count their work as they run, and are rejected before they exceed this limit.
             Self::Store(_) | Self::BitOp(_) | Self::PfMerge(_) => COMMAND_WORK_BYTES_MAX,
             _ => 0,

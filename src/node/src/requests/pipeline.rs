@@ -23,7 +23,7 @@ use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant};
 use quorate_runtime::client_memory::current_client_buffer;
-use quorate_state::command::{Access, Command, Growth, Reply, Txn};
+use quorate_state::command::{Access, Command, Growth, Rejection, Reply, Txn};
 use tokio::time::Instant;
 
 use super::Requests;
@@ -35,7 +35,7 @@ use crate::metadata::ClusterMetadata;
 use crate::routing::namespace_identity::uses_names;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
-use crate::txn::{CommitOptions, Work};
+use crate::txn::{CommitOptions, Moves, Work};
 use crate::{Acknowledge, Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
@@ -43,8 +43,8 @@ use crate::{Acknowledge, Completed, Few, Order, Stop, WriteOk};
 struct Segment {
     /// The positions of the commands in the pipeline.
     indexes: Few<usize>,
-    /// The groups of the keys, sorted. Empty for a single command that spans groups and must commit
-    /// separately.
+    /// The groups of the keys, sorted. Empty for a command that spans groups and must commit separately from
+    /// all but its own repetitions.
     groups: Few<GroupId>,
     /// The estimated size of the commands.
     bytes: usize,
@@ -262,7 +262,20 @@ impl Requests {
         deadline: Instant,
     ) -> Option<usize> {
         let alone = || self.coordinator.write_cross_group(&writes[indexes[0]], deadline);
-        let result = if groups.is_empty() {
+        let result = if let (Command::MoveElement(moved), []) = (&writes[indexes[0]], &groups[..]) {
+            match self.coordinator.move_elements(Moves { moved, count: indexes.len() }, deadline).await {
+                Ok(WriteOk { reply: Reply::Rejected(Rejection::OverBudget), .. })
+                    if let Some(smaller) = retry_size(indexes.len(), BatchFault::OverBudget) =>
+                {
+                    return Some(smaller);
+                }
+                Ok(written) => {
+                    distribute(written, &indexes, writes, results);
+                    return None;
+                }
+                Err(error) => Err(error),
+            }
+        } else if groups.is_empty() {
             alone().await
         } else {
             let mut commands = Vec::with_capacity(indexes.len());
@@ -279,19 +292,8 @@ impl Requests {
             // its own transaction.
             let work = if uses_names() { Work::Txn(&txn) } else { Work::Shared(&txn) };
             match self.coordinator.commit(work, CommitOptions::default(), deadline).await {
-                Ok(WriteOk { group, time_ms, reply: Reply::Many(replies), .. }) => {
-                    let mut replies = replies.into_iter();
-                    for &index in &indexes {
-                        let reply = match &writes[index] {
-                            Command::Txn(txn) => {
-                                let own: Vec<_> = replies.by_ref().take(txn.commands.len()).collect();
-                                (own.len() == txn.commands.len()).then_some(Reply::Many(own))
-                            }
-                            _ => replies.next(),
-                        };
-                        let reply = reply.ok_or_else(|| missing_reply(group));
-                        results[index] = Some(reply.map(|reply| WriteOk::new(group, time_ms, reply)));
-                    }
+                Ok(written @ WriteOk { reply: Reply::Many(_), .. }) => {
+                    distribute(written, &indexes, writes, results);
                     return None;
                 }
 
@@ -381,6 +383,27 @@ impl Requests {
     }
 }
 
+/// Gives each command of a transaction its own reply, or the rejection of the whole.
+fn distribute(written: WriteOk, indexes: &[usize], writes: &[Command], results: &mut WriteResults) {
+    let WriteOk { group, time_ms, reply, .. } = written;
+    let mut replies = match reply {
+        Reply::Many(replies) => replies.into_iter(),
+        rejected => vec![rejected; indexes.len()].into_iter(),
+    };
+
+    for &index in indexes {
+        let reply = match &writes[index] {
+            Command::Txn(txn) => {
+                let own: Vec<_> = replies.by_ref().take(txn.commands.len()).collect();
+                (own.len() == txn.commands.len()).then_some(Reply::Many(own))
+            }
+            _ => replies.next(),
+        };
+        let reply = reply.ok_or_else(|| missing_reply(group));
+        results[index] = Some(reply.map(|reply| WriteOk::new(group, time_ms, reply)));
+    }
+}
+
 fn fail_pending(results: &mut WriteResults, error: &Error) {
     for result in results {
         result.get_or_insert_with(|| Err(error.clone()));
@@ -409,7 +432,7 @@ fn after_unknown_outcome() -> Error {
 fn next_segment(
     metadata: &ClusterMetadata,
     writes: &[Command],
-    pending: impl Iterator<Item = usize>,
+    mut pending: impl Iterator<Item = usize>,
 ) -> Result<Segment> {
     let mut segment = Segment::default();
     // The number of leading commands that are known to fit into a cross-group transaction.
@@ -418,7 +441,7 @@ fn next_segment(
     // run begins. The group is `None` for a command that spans groups.
     let mut runs: Few<(Option<GroupId>, usize)> = Few::new();
 
-    for index in pending {
+    while let Some(index) = pending.next() {
         let write = &writes[index];
         let is_first = segment.indexes.is_empty();
         let group = match group_of_command(metadata, write) {
@@ -442,6 +465,9 @@ fn next_segment(
                     group.map(|group| Few::from([group])).or_else(|| groups_of_nested(metadata, write));
                 let Some(groups) = groups.filter(|_| can_join) else {
                     segment.indexes.extend(is_first.then_some(index));
+                    if is_first && matches!(write, Command::MoveElement(_)) {
+                        segment.indexes.extend(pending.take_while(|&next| writes[next] == *write));
+                    }
                     break;
                 };
                 joinable = segment.indexes.len() + 1;

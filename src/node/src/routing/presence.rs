@@ -180,8 +180,26 @@ impl Requesters {
         REQUESTERS.scope(self, work)
     }
 
-    /// Refuses the work if one of the clients is known to be gone.
-    pub(crate) fn check(&self) -> Result<()> {
+    /// Has each client's connection check its socket, and waits for the results.
+    pub async fn check_sockets(&self, deadline: Instant) {
+        for presence in &self.0 {
+            presence.needs_check.store(true, Release);
+            presence.connection.wake();
+        }
+
+        // A connection whose request has timed out does not respond, and must not hold up the others.
+        let checked_by = deadline.min(Instant::now() + PRESENCE_CHECK_TIMEOUT);
+        for presence in &self.0 {
+            let checked = presence.until(|| presence.is_gone() || !presence.needs_check.load(Acquire));
+            let _ = timeout_at(checked_by, checked).await;
+        }
+    }
+
+    /// Refuses the work if one of the clients is known to be gone. Its connection then closes without a reply.
+    ///
+    /// # Errors
+    /// `not-ready`, not applied.
+    pub fn check(&self) -> Result<()> {
         let mut result = Ok(());
         for presence in self.0.iter().filter(|presence| presence.is_gone()) {
             presence.has_dropped_write.store(true, Release);
@@ -216,16 +234,8 @@ impl Router {
         let requesters = Requesters::current();
         for presence in &requesters.0 {
             presence.renew(self);
-            presence.needs_check.store(true, Release);
-            presence.connection.wake();
         }
-
-        // A connection whose request has timed out does not respond, and must not hold up the others.
-        let checked_by = deadline.min(Instant::now() + PRESENCE_CHECK_TIMEOUT);
-        for presence in &requesters.0 {
-            let checked = presence.until(|| presence.is_gone() || !presence.needs_check.load(Acquire));
-            let _ = timeout_at(checked_by, checked).await;
-        }
+        requesters.check_sockets(deadline).await;
         requesters.check()
     }
 }

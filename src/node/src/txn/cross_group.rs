@@ -19,15 +19,15 @@ use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
 use quorate_state::command::{
-    Branch, Command, Condition, FailedOperation, Fence, Guarded, IdempotentRequest, LockValue, MoveElement,
-    Rejection, Reply, ReplyShape, Requirements, StoreResult, Txn,
+    Branch, Command, Condition, FailedOperation, Fence, Guarded, IdempotentRequest, LockValue, Rejection,
+    Reply, ReplyShape, Requirements, StoreResult, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use tokio::time::Instant;
 
 use super::idempotent::IdempotentTxn;
 use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
-use super::{CommitOptions, Coordinator, Work, not_applied};
+use super::{CommitOptions, Coordinator, Moves, Work, not_applied};
 use crate::deadline::Deadline;
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_PASSES_MAX};
 use crate::reads::fetch::Fetched;
@@ -48,13 +48,23 @@ impl Coordinator {
                 Command::Txn(txn) if self.is_divisible(txn) => {
                     self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await
                 }
-                Command::MoveElement(moved) => optimistic.run(moved).await,
                 _ => {
                     let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
                     Box::pin(optimistic.run(work)).await
                 }
             }
         })
+    }
+
+    /// Executes moves in one transaction. The reply is [`Reply::Many`] with the reply of each, or a rejection
+    /// of all. That is [`Rejection::OverBudget`] if the elements are too large to be moved at once.
+    pub(crate) fn move_elements<'a>(
+        &'a self,
+        moves: Moves<'a>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<WriteOk>> {
+        let deadline = Deadline::new(deadline, self.router.request_timeout());
+        Box::pin(OptimisticTxn::new(self, deadline).run(moves))
     }
 
     /// Returns whether each command of a transaction has its keys in one group.
@@ -137,16 +147,16 @@ impl Coordinator {
     }
 }
 
-/// To move an element, the source group pops it in its prepare, and the destination then pushes it. Neither
+/// To move elements, the source group pops them in its prepare, and the destination then pushes them. Neither
 /// collection is copied to this node.
-impl OptimisticWork for &MoveElement {
+impl OptimisticWork for Moves<'_> {
     type Output = WriteOk;
     type Error = Error;
 
     async fn attempt(&mut self, optimistic: &mut OptimisticTxn<'_>) -> Result<Attempted<WriteOk>> {
-        Ok(match optimistic.commit(Work::Move(self)).await? {
+        Ok(match optimistic.commit(Work::Move(*self)).await? {
             Some(written) => Attempted::Done(written),
-            None => Attempted::Conflict(vec![self.from.clone(), self.to.clone()]),
+            None => Attempted::Conflict(vec![self.moved.from.clone(), self.moved.to.clone()]),
         })
     }
 }

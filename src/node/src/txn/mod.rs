@@ -73,8 +73,16 @@ pub(crate) enum Work<'a> {
     Shared(&'a Txn),
     /// Like `Txn`, for an idempotent request, whose result is stored in the same commit.
     Idempotent(IdempotentTxn<'a>),
-    /// The move of an element to another group.
-    Move(&'a MoveElement),
+    /// Moves of elements to another group.
+    Move(Moves<'a>),
+}
+
+/// Identical moves of an element to another group, which take effect one after the other.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Moves<'a> {
+    pub(crate) moved: &'a MoveElement,
+    /// The number of moves, which is at least 1.
+    pub(crate) count: usize,
 }
 
 /// The options of a commit.
@@ -147,7 +155,7 @@ impl Coordinator {
                 Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
                 Work::Shared(txn) => self.try_shared(txn, forward_failures, deadline).await,
                 Work::Idempotent(txn) => Box::pin(self.try_idempotent(id, txn, locking, deadline)).await,
-                Work::Move(moved) => self.try_move(id, moved, locking, deadline).await,
+                Work::Move(moves) => self.try_moves(id, moves, locking, deadline).await,
             };
             let failure = match attempt {
                 Ok(written) => return Ok(written),
@@ -232,15 +240,15 @@ impl Coordinator {
         Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares)?)
     }
 
-    async fn try_move(
+    async fn try_moves(
         &self,
         id: TxnId,
-        moved: &MoveElement,
+        moves: Moves<'_>,
         locking: Locking,
         deadline: Instant,
     ) -> Result<WriteOk, Failure> {
-        let from = self.router.group_of(moved.from.slot())?;
-        let to = self.router.group_of(moved.to.slot())?;
+        let from = self.router.group_of(moves.moved.from.slot())?;
+        let to = self.router.group_of(moves.moved.to.slot())?;
         if from == to {
             return Err(just_migrated().into());
         }
@@ -250,8 +258,8 @@ impl Coordinator {
         // those of a retry do, which a conflict count of 1 selects.
         let locking = Locking { conflicts: u32::from(from < to), ..locking };
         let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
-        let popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
-        Ok(WriteOk::new(from, popped.time_ms, last_reply(popped.replies, from)?))
+        let popped = prepares.commit_moves(moves, from, to).await?.remove(&from).unwrap_or_default();
+        Ok(WriteOk::new(from, popped.time_ms, Reply::Many(popped.replies)))
     }
 
     /// Commits a transaction of one group in a single log entry.

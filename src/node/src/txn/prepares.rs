@@ -21,14 +21,14 @@ use quorate_group::{Batch, LatchId};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, mutant, task};
-use quorate_state::command::{Command, MoveElement, Prepare, Rejection, Replies, Reply, TxnId};
+use quorate_state::command::{Command, Prepare, Rejection, Replies, Reply, TxnId};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::Coordinator;
 use super::active::ActiveTxn;
 use super::shares::{AttemptResult, Failure, GroupShare, Shares};
 use super::votes::Votes;
+use super::{Coordinator, Moves};
 use crate::WriteOk;
 use crate::deadline::{Deadline, left};
 use crate::limits::{
@@ -187,16 +187,23 @@ impl<'a> Prepares<'a> {
         self.conclude(votes)
     }
 
-    /// Prepares the removal of an element in group `from`, whose reply determines the share of group `to`.
-    pub(super) async fn commit_move(self, moved: &MoveElement, from: GroupId, to: GroupId) -> AttemptResult {
+    /// Prepares the removal of elements in group `from`, whose replies determine the share of group `to`.
+    pub(super) async fn commit_moves(self, moves: Moves<'_>, from: GroupId, to: GroupId) -> AttemptResult {
+        let Moves { moved, count } = moves;
         let mut votes = Votes { unsent: 2, ..Votes::default() };
-        let pop = GroupShare { commands: vec![moved.pop_command()], ..GroupShare::default() };
-        self.collect_votes(&[(from, &pop)], &mut votes).await;
-        let popped = votes.prepared.get(&from).and_then(|popped| popped.replies.first());
+        let commands = vec![moved.pop_command(); count];
+        let pops = GroupShare { commands, is_pipeline: count > 1, ..GroupShare::default() };
+        self.collect_votes(&[(from, &pops)], &mut votes).await;
+
+        let popped = votes.prepared.get(&from).into_iter().flat_map(|popped| &popped.replies);
+        let (mut watched, commands): (Vec<_>, Vec<_>) =
+            popped.filter_map(|reply| moved.push_command(reply)).unzip();
+
         // Without an element, the destination never prepares, so the transaction aborts.
-        if let Some((condition, push)) = popped.and_then(|reply| moved.push_command(reply)) {
-            let push = GroupShare { watched: vec![condition], commands: vec![push], ..GroupShare::default() };
-            self.collect_votes(&[(to, &push)], &mut votes).await;
+        if !commands.is_empty() {
+            watched.dedup();
+            let pushes = GroupShare { watched, commands, ..GroupShare::default() };
+            self.collect_votes(&[(to, &pushes)], &mut votes).await;
         }
         self.conclude(votes)
     }
@@ -279,7 +286,7 @@ impl<'a> Prepares<'a> {
             start_ms: self.start_times.get(&group).copied().unwrap_or_default(),
             // The commands of a round come from independent pipelines, so each has its own limit on
             // replies.
-            is_pipeline: is_round,
+            is_pipeline: is_round || share.is_pipeline,
             txn: share.txn(),
         });
         let mut batch = Batch::new(&[share.with_results(prepare)]).with_latch(self.locking.latch);

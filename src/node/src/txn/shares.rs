@@ -65,6 +65,10 @@ pub(super) struct GroupShare {
     pub(super) unlocks: Option<TxnId>,
     /// The requirements of the whole transaction.
     pub(super) required: Requirements,
+    /// Whether the commands are independent of each other; see [`Prepare::is_pipeline`].
+    ///
+    /// [`Prepare::is_pipeline`]: quorate_state::command::Prepare::is_pipeline
+    pub(super) is_pipeline: bool,
     /// The index of each command in the full transaction.
     pub(super) indexes: Vec<usize>,
     /// The results that the group stores for other nodes that have forwarded their requests, so that those

@@ -473,6 +473,12 @@ impl Admission {
         }
         Ok(())
     }
+
+    /// Charges operations that have been executed to their namespace's rate limit, which later requests then
+    /// wait for. A transaction is admitted as one operation, even if it serves many clients.
+    pub fn charge_executed(&self, namespace: NamespaceId, operations: usize) {
+        self.rates.consume(&namespace, operations, clock::boot_ns());
+    }
 }
 
 /// Rejects a batch that adds data to a full namespace, or stores an entry that is too large to be kept.

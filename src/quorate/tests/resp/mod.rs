@@ -42,6 +42,7 @@ mod scripts;
 mod sentinel;
 mod set_operations;
 mod several_groups;
+mod shared_pops;
 mod startup_and_shutdown;
 mod streams_and_blocking;
 mod tracking;

@@ -32,6 +32,9 @@ pub(crate) enum ExecutionMode {
     /// The command may block, so it is executed alone. In a `MULTI` block, where nothing blocks, it is
     /// treated like `Shared`.
     Blocking,
+    /// The command is a pop that does not block. It may join a run, or share a transaction with identical
+    /// pops. A `MULTI` block that contains it needs an overlay.
+    Pop,
     /// The command may take several requests, so it is executed alone. A `MULTI` block that contains it
     /// needs an overlay.
     Alone,
@@ -104,6 +107,7 @@ pub(crate) fn classify(
             }
         }
         Plan::Wait(_) => ExecutionMode::Blocking,
+        Plan::Pop(..) if block_timeout(spec, arguments).is_none() => ExecutionMode::Pop,
         Plan::Pop(..) | Plan::Keyspace(_) => ExecutionMode::Alone,
         Plan::Steps(_) => ExecutionMode::Overlay,
     }

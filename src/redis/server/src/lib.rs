@@ -36,6 +36,7 @@ mod listener;
 mod metrics;
 mod monitor;
 mod pipeline_needs;
+mod pop;
 mod pubsub;
 #[cfg(test)]
 mod recording;
@@ -58,6 +59,7 @@ use blocking::BlockedQueues;
 use client_registry::Clients;
 use metrics::RespMetrics;
 use metrics::latency_spikes::LatencySpikes;
+use pop::PopQueues;
 use pubsub::Broker;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_config::Config;
@@ -104,6 +106,8 @@ struct RespShared {
     heavy_reads: shares::PermitShares<String>,
     /// The clients that wait in blocking commands.
     blocked: Arc<BlockedQueues>,
+    /// The pops that wait for a cross-group transaction.
+    pops: Arc<PopQueues>,
     /// The Pub/Sub subscriptions on this node.
     broker: Arc<Broker>,
     /// Delays the Pub/Sub messages of transactions, to deliver them in commit order.
@@ -140,6 +144,7 @@ impl Resp {
             routes: TopologyCache::default(),
             heavy_reads: shares::PermitShares::new(limits::HEAVY_READS_PER_USER_MAX),
             blocked: Arc::default(),
+            pops: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),
             delayed_messages: parking_lot::Mutex::default(),

@@ -27,9 +27,19 @@ pub const ATOMIC_DELETE_KEYS_MAX: usize = 100_000;
 /// Maximum total length of the keys that a `DEL` removes atomically, in bytes. It leaves space for their
 /// encoding in one proposal.
 pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_primitives::limits::VALUE_BYTES_CEILING / 2;
-/// The number of conflicts after which a pop from several keys is executed like a script. A script can
-/// latch its keys, which makes other writes to them wait.
+/// The number of conflicts after which a pop from several keys of one group latches them, which makes other
+/// writes to them wait.
 pub const POP_CONFLICTS_MAX: usize = 2;
+/// Maximum number of identical pops that share a transaction.
+pub const POP_BATCH_MAX: usize = 256;
+/// Maximum estimated size of the replies to pops from several keys that share a transaction. A larger pop has
+/// a transaction of its own.
+pub const POP_BATCH_BYTES_MAX: usize = 1 << 20;
+/// The bytes that each element adds to that estimate, beyond its stored size.
+pub const POP_ELEMENT_EXTRA_BYTES: usize = 64;
+/// How long a blocking pop that waits for no other may take to read its keys. After that, it checks that its
+/// client is still connected before it pops.
+pub const POP_UNCHECKED_TIME: Duration = Duration::from_millis(100);
 /// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the
 /// requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;

@@ -33,10 +33,13 @@ pub(super) enum Mix {
     /// forwards such scripts in one message, and they are committed in one batch. The occasional other
     /// write makes such a batch conflict.
     Scripts,
+    /// Connections send the same pops and moves at the same moment, blocking ones too, on lists in different
+    /// groups. Those of one node share transactions.
+    Workers,
 }
 
 impl Mix {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Transactions,
         Self::Sequences,
         Self::Caching,
@@ -45,6 +48,7 @@ impl Mix {
         Self::Burst,
         Self::Relay,
         Self::Scripts,
+        Self::Workers,
     ];
 
     /// Returns the number of connections that work in a round.
@@ -52,7 +56,7 @@ impl Mix {
         match self {
             Self::Burst => 1,
             Self::Sequences | Self::Relay => 3,
-            Self::Scripts => 6,
+            Self::Scripts | Self::Workers => 6,
             _ => 4,
         }
     }
@@ -85,7 +89,7 @@ impl Generator {
             Mix::Sequences => (12, 1),
             Mix::Relay => (10, 5),
             Mix::Caching => (6, 5),
-            Mix::Scripts => (4, 0),
+            Mix::Scripts | Mix::Workers => (4, 0),
             _ => (4, 5),
         };
         (0..count).map(|_| self.random.random_range(0..=max_ms)).collect()
@@ -107,9 +111,29 @@ impl Generator {
             (Mix::Sequences, _) => self.several(1..3, Self::data_command),
             (Mix::Caching | Mix::Everything, 0) => vec![Command::Invalidate(0)],
             (Mix::Scripts, 1..) => vec![self.script_in_one_group()],
+            (Mix::Workers, _) => self.worker_pipeline(),
             (Mix::Queues, 0..7) | (Mix::Burst | Mix::Relay | Mix::Scripts, _) => vec![self.data_command()],
             _ => self.several(1..4, Self::command),
         }
+    }
+
+    fn worker_pipeline(&mut self) -> Vec<Command> {
+        let pop = |blocks| Command::Pop { keys: LISTS.collect(), blocks };
+        let move_element = |blocks| Command::Move { from: LISTS.end - 1, to: LISTS.start, blocks };
+
+        match self.random.random_range(0..12) {
+            0..3 => self.several(2..4, Self::push),
+            3..6 => vec![pop(true)],
+            6 | 7 => vec![pop(false)],
+            8 => vec![pop(false); 2],
+            9 => vec![move_element(true)],
+            10 => vec![move_element(false)],
+            _ => vec![move_element(false); 2],
+        }
+    }
+
+    fn push(&mut self) -> Command {
+        Command::Push(self.random.random_range(LISTS), self.value())
     }
 
     fn command(&mut self) -> Command {
@@ -201,7 +225,7 @@ impl Generator {
             (Mix::Caching, 6 | 7) => Command::SetTagged(key, self.value()),
             (Mix::Caching, _) => Command::Get(key),
 
-            (Mix::Queues, 0..3) => Command::Push(self.random.random_range(LISTS), self.value()),
+            (Mix::Queues, 0..3) | (Mix::Workers, _) => self.push(),
             (Mix::Queues, 3..6) => self.move_element(false),
             (Mix::Queues, 6..9) => Command::Pop { keys: self.keys(LISTS), blocks: false },
             (Mix::Queues, _) => Command::Range(self.random.random_range(LISTS)),

@@ -237,11 +237,12 @@ impl RedisWorkload {
         clients.retain(|client| !client.has_ended());
 
         // Only the scripts of one node are forwarded in the same message, so these connections all choose
-        // the same node.
-        let common_seed = (mix == Mix::Scripts).then(|| random.random());
+        // the same node. Only the pops of one node share a transaction, so all but two workers do.
+        let common_seed = matches!(mix, Mix::Scripts | Mix::Workers).then(|| random.random());
         for number in 0..mix.connections() {
             let generator = Generator::new(StdRng::from_rng(random), mix, format!("r{round}c{number}"));
-            let mut placement = StdRng::seed_from_u64(common_seed.unwrap_or_else(|| random.random()));
+            let seed = common_seed.filter(|_| mix != Mix::Workers || number >= 2);
+            let mut placement = StdRng::seed_from_u64(seed.unwrap_or_else(|| random.random()));
             let work = |server, _| clients::work(server, shared.clone(), round, generator);
             clients.push(Task::spawn(cluster, &mut placement, work));
         }

@@ -282,6 +282,7 @@ impl Model {
             Command::EditBitFields(c) => self.edit_bit_fields(c),
             Command::BitOp(c) => self.bit_op(c),
             Command::PfAdd(c) => self.pf_add(c),
+            Command::PfCount(c) => self.pf_count(c),
             Command::PfMerge(c) => self.pf_merge(c),
             Command::IncrFloat(c) => self.incr_float(c),
             Command::Rename(c) => self.rename(c),

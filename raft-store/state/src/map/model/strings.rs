@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::collection::CollectionReply;
+use crate::command::PfCount;
 use crate::hyperloglog::Registers;
 
 impl Model {
@@ -110,6 +111,21 @@ impl Model {
         let bytes = registers.encode();
         fits(&bytes, c.len_max)?;
         self.edited(&c.key, old, bytes)
+    }
+
+    pub(super) fn pf_count(&self, c: &PfCount) -> Result<Reply, Rejection> {
+        let mut reply = self.get_reply(&Get { key: c.key.clone(), part: ValuePart::Metadata })?;
+        if let Reply::Found(Some(entry)) = &mut reply {
+            let registers = self.entry_and_bytes(&c.key).and_then(|(_, bytes)| Registers::decode(&bytes));
+            entry.value = PfCount::encode_counts(registers.map(|registers| {
+                let mut counts = [0; 64];
+                for &rank in registers.ranks() {
+                    counts[usize::from(rank)] += 1;
+                }
+                counts
+            }));
+        }
+        Ok(reply)
     }
 
     pub(super) fn pf_merge(&mut self, c: &PfMerge) -> Result<Reply, Rejection> {

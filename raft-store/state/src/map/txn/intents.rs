@@ -16,7 +16,7 @@ use quorate_primitives::limits::DETACHED_BYTES_MAX;
 use quorate_primitives::mutant;
 
 use super::{Intent, LockedKey};
-use crate::command::{Command, Condition, Content, Reply, Set, Txn, Written};
+use crate::command::{Command, Condition, Content, Get, PfCount, Reply, Set, Txn, Written};
 use crate::map::fill_lease::revoke_fill_lease;
 use crate::map::keyspace::Deletion;
 use crate::map::{Entry, KeyLocation, TtlMap};
@@ -61,7 +61,7 @@ impl<'t> Intents<'t> {
         }
         for command in &txn.commands {
             match command {
-                Command::Get(get) => add(&get.key, KeyUse::Read),
+                Command::Get(Get { key, .. }) | Command::PfCount(PfCount { key }) => add(key, KeyUse::Read),
                 // With keyspace events enabled, a `SET` runs on the scratch map, which records its events.
                 Command::Set(set) if is_plain(set) && !has_events => add(&set.key, KeyUse::Overwritten(None)),
                 other => {
@@ -82,7 +82,7 @@ impl<'t> Intents<'t> {
     /// it runs on the scratch map.
     pub(crate) fn run(&mut self, command: &Command, map: &mut TtlMap) -> Reply {
         match (command, command.key().and_then(|key| self.uses.get_mut(key))) {
-            (Command::Get(_), Some(KeyUse::Read)) => command.apply(None, map),
+            (Command::Get(_) | Command::PfCount(_), Some(KeyUse::Read)) => command.apply(None, map),
             (Command::Set(set), Some(KeyUse::Overwritten(intent))) => {
                 let (entry, written) = overwrite(set, map, &mut self.scratch);
                 *intent = Some(entry);

@@ -1,5 +1,7 @@
 //! The cases of the commands that read or write the values of keys.
 
+use quorate_primitives::version::ClusterVersion;
+
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
@@ -198,6 +200,13 @@ fn bits_and_hyperloglogs(cases: &mut Cases) {
             name,
             &[Command::PfMerge(PfMerge { to: key(to), from: keys(&[from, "missing"]), len_max })],
         );
+    }
+
+    if cases.version >= ClusterVersion::V4 {
+        let count = |key| Command::PfCount(PfCount { key });
+        cases.on_targets("each value", count);
+        cases.entry("sparse", &[count(key("hll"))]);
+        cases.entry("dense", &[add(key("hll"), &many), count(key("hll"))]);
     }
 }
 

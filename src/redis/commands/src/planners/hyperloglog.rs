@@ -4,13 +4,14 @@
 //! (2017).
 
 use bytes::Bytes;
-use quorate_state::command::{Command, PfAdd, PfMerge, Rejection, Reply};
-use quorate_state::hyperloglog::{RANK_BITS, REGISTERS, Registers};
-use quorate_state::map::ValuePart;
+use quorate_primitives::key::Key;
+use quorate_state::command::{Command, PfAdd, PfCount, PfMerge, Rejection, Reply};
+use quorate_state::hyperloglog::{RANK_BITS, REGISTERS, RankCounts, Registers, rank_counts};
+use quorate_state::map::{Entry, ValuePart};
 
 use super::args::{PlanResult, at_least, fallback_reply, is_collection, key, keys, rejected, write_one};
-use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
-use crate::plan::{Context, Plan, ReadReplyBuilder};
+use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Property, READ, Spec};
+use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -20,6 +21,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("hyperloglog", "pfcount", -2, READ, KeyPositions::ALL)
         .docs("2.8.9", "O(N) for N keys", "Estimate the number of distinct elements in HyperLogLogs.")
         .differs("Does not cache the count in the value, so read-only scripts may call it.")
+        .with(&[Property::RangeRead, Property::CountsRanks])
         .planned_by(pfcount),
     Spec::new("hyperloglog", "pfmerge", -2, GROW, KeyPositions::ALL)
         .docs("2.8.9", "O(N) for N keys", "Merge HyperLogLogs into one.")
@@ -28,11 +30,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 /// Estimates the number of distinct elements. Each register has the highest rank that it has seen: the
 /// position of the first set bit among `RANK_BITS` bits of an element's hash.
-fn estimate(registers: &Registers) -> u64 {
+fn estimate(rank_counts: &RankCounts) -> u64 {
     // The number of registers with each rank, from 0 (empty) to `RANK_BITS + 1` (saturated).
     let mut counts = [0.0; RANK_BITS as usize + 2];
-    for &register in registers.ranks() {
-        counts[usize::from(register).min(RANK_BITS as usize + 1)] += 1.0;
+    for (rank, &count) in rank_counts.iter().enumerate() {
+        counts[rank.min(RANK_BITS as usize + 1)] += f64::from(count);
     }
     let all = REGISTERS as f64;
     let mut sum = all * tau(1.0 - counts[RANK_BITS as usize + 1] / all);
@@ -86,20 +88,39 @@ fn pfadd(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn pfcount(context: &Context, args: &[Bytes]) -> PlanResult {
-    let builder = ReadReplyBuilder::new(|_, found| {
-        let mut merged = Registers::empty();
-        for entry in found.iter_mut().filter_map(|found| found.entry.take()) {
-            if is_collection(&entry) {
-                return rejected(&Rejection::WrongType);
-            }
-            match Registers::decode(&entry.value) {
-                Ok(registers) => merged.merge(&registers),
-                Err(rejection) => return rejected(&rejection),
-            }
-        }
-        Value::count(estimate(&merged))
-    });
+    let builder = ReadReplyBuilder::new(|_, found| count_reply(count_union(found)));
     Ok(Plan::read(keys(context, args)?, ValuePart::Full, builder))
+}
+
+/// Counts the ranks in the union of the HyperLogLogs that were found.
+fn count_union(found: &[ReadResult]) -> Result<RankCounts, Rejection> {
+    if let [ReadResult { entry: Some(only), .. }] = found {
+        return rank_counts(string_of(only)?);
+    }
+
+    let mut merged = Registers::empty();
+    for entry in found.iter().filter_map(|found| found.entry.as_ref()) {
+        merged.merge(&Registers::decode(string_of(entry)?)?);
+    }
+    Ok(merged.rank_counts())
+}
+
+fn string_of(entry: &Entry) -> Result<&[u8], Rejection> {
+    if is_collection(entry) { Err(Rejection::WrongType) } else { Ok(&entry.value) }
+}
+
+/// Plans the `PFCOUNT` of one key as a command for the Raft log. Its reply has the form of a read's.
+pub fn logged_count(key: Key) -> (Command, ReadReplyBuilder) {
+    let builder =
+        ReadReplyBuilder::new(|_, found| match found.first_mut().and_then(|found| found.entry.take()) {
+            Some(entry) => count_reply(PfCount::decode_counts(entry.value)),
+            None => Value::Int(0),
+        });
+    (Command::PfCount(PfCount { key }), builder)
+}
+
+fn count_reply(counts: Result<RankCounts, Rejection>) -> Value {
+    counts.map_or_else(|rejection| rejected(&rejection), |counts| Value::count(estimate(&counts)))
 }
 
 fn pfmerge(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -115,8 +136,6 @@ fn pfmerge(context: &Context, args: &[Bytes]) -> PlanResult {
 
 #[cfg(test)]
 mod tests {
-    use quorate_primitives::key::Key;
-
     use super::*;
 
     #[test]
@@ -127,7 +146,7 @@ mod tests {
             for hash in PfAdd::new(Key::new(0, b"k").unwrap(), &elements, 0).hashes {
                 registers.add(hash);
             }
-            let estimated = estimate(&registers);
+            let estimated = estimate(&registers.rank_counts());
             let error = (estimated as f64 - f64::from(count)).abs();
 
             // The standard error of Redis's HyperLogLog is 0.81%, so 3% leaves a wide margin.

@@ -18,7 +18,7 @@ mod expire;
 mod expiry_time;
 mod get;
 pub mod glob;
-mod hyperloglog;
+pub mod hyperloglog;
 mod incr;
 pub mod keys;
 pub mod keyspace;

@@ -72,6 +72,9 @@ pub enum Property {
     /// The read's cost is proportional to its reply, whose size is limited. Like a `fast` read, it is
     /// therefore cheap enough to go through the Raft log with the writes of its pipeline.
     RangeRead,
+    /// The read needs only the number of a HyperLogLog's registers with each rank. Among the writes of a
+    /// pipeline, the store counts them, so that the registers need not be returned.
+    CountsRanks,
     /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
     /// Building the reply encodes the whole value of the key.

@@ -57,6 +57,7 @@ use self::prepare::{Alone, Next};
 use self::run::{CommandRun, Step};
 use self::send_reply::is_large;
 use self::slow_request::RunStart;
+use crate::classify::ExecutionMode;
 use crate::large_reply::BuildCost;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES,
@@ -270,7 +271,8 @@ impl Executor<'_> {
             run.is_next_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
-            if run.is_full() || self.session.queue.is_none() && entry.is_some_and(|entry| run.excludes(entry))
+            if run.is_full(self.node)
+                || self.session.queue.is_none() && entry.is_some_and(|entry| run.excludes(entry))
             {
                 break;
             }
@@ -289,6 +291,11 @@ impl Executor<'_> {
                     run.count_txn_reads(self.node, &txn);
                     run.needs_replies = true;
                     run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
+                }
+                Next::Alone(Alone::Planned(_, ExecutionMode::Pop, plan)) if self.pop_joins(&run, &plan) => {
+                    if !self.add_pop(&mut run, row, *plan) {
+                        break;
+                    }
                 }
                 Next::Alone(alone) if run.steps.is_empty() => {
                     self.session.client.record_command(row, BootTime::from_ms(self.started_ns / 1_000_000));
@@ -536,7 +543,7 @@ impl Executor<'_> {
 
 /// Returns whether the keys of one command were read from several states. That happens even in one group, if
 /// the values exceed one response or a slot migrates.
-fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
+pub(crate) fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
     let mut states = results.iter().flatten().map(|found| (found.group, found.revision, found.time_ms));
     states.next().is_some_and(|first| states.any(|state| state != first))
 }

@@ -15,6 +15,7 @@ use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 
@@ -347,6 +348,14 @@ impl Executor<'_> {
             Err(error) => return Err(error),
             Ok(_) if mode == ExecutionMode::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),
             Ok(Plan::Immediate(value)) => run.push_step(row, Step::Ready(value)),
+            Ok(Plan::Read { ref reads, .. })
+                if !run.writes.is_empty()
+                    && spec.has(Property::CountsRanks)
+                    && let [(key, _)] = &reads[..]
+                    && node.storage().cluster_version() >= ClusterVersion::V4 =>
+            {
+                run.push_logged_count(row, key.clone());
+            }
             Ok(Plan::Read { ref reads, .. })
                 if mode == ExecutionMode::Shared
                     && !run.writes.is_empty()

@@ -14,6 +14,7 @@ use std::mem::take;
 
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::planners::hyperloglog::logged_count;
 use quorate_commands::protocol::Value;
 use quorate_node::{Consistency, Read};
 use quorate_primitives::Few;
@@ -71,8 +72,9 @@ pub(super) struct CommandRun {
     pub(super) is_next_loggable: bool,
     /// The number of store commands whose keys are in several slots.
     cross_slot: usize,
-    /// How many of those may need a cross-group transaction of their own.
+    /// How many of the first `examined` store commands may need a cross-group transaction of their own.
     txns: usize,
+    examined: usize,
     /// The total size of the store commands.
     write_bytes: usize,
     /// The estimated size of the values that logged reads and transactions return.
@@ -99,11 +101,21 @@ impl CommandRun {
         self.cross_slot > 0 || self.writes.windows(2).any(|pair| slot_of(&pair[0]) != slot_of(&pair[1]))
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX
-            || self.txns >= RESP_BATCH_TXNS_MAX
+    #[inline]
+    pub(super) fn is_full(&mut self, node: &ClusterNode) -> bool {
+        self.cross_slot >= RESP_BATCH_TXNS_MAX && self.has_many_txns(node)
             || self.write_bytes >= RESP_RUN_WRITE_BYTES_MAX
             || self.read_bytes > RESP_RUN_READ_BYTES_MAX
+    }
+
+    /// Returns whether the run has reached a limit on commands with keys in several slots. Their groups are
+    /// looked up only here, because most runs have too few such commands to reach one.
+    #[cold]
+    fn has_many_txns(&mut self, node: &ClusterNode) -> bool {
+        let is_txn = |write: &&Command| may_commit_alone(write) && node.spans_groups(write.keys());
+        self.txns += self.writes[self.examined..].iter().filter(is_txn).count();
+        self.examined = self.writes.len();
+        self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX || self.txns >= RESP_BATCH_TXNS_MAX
     }
 
     /// Accounts for reads that follow a write. Returns `false` if the run must end before them.
@@ -155,6 +167,14 @@ impl CommandRun {
         }
     }
 
+    /// Appends the `PFCOUNT` of one key to a run that has writes.
+    pub(super) fn push_logged_count(&mut self, row: Option<usize>, key: Key) {
+        let (command, builder) = logged_count(key);
+        self.push_step(row, Step::Read(1, builder, None));
+        self.push_command(command);
+        self.needs_replies = true;
+    }
+
     /// Appends a step that writes. The reads before the first write become logged reads.
     pub(super) fn push_write(&mut self, row: Option<usize>, step: Step, writes: Few<Command>) {
         if !self.reads.is_empty() {
@@ -185,10 +205,7 @@ impl CommandRun {
     }
 
     fn push_command(&mut self, command: Command) {
-        if spans_slots(&command) {
-            self.cross_slot += 1;
-            self.txns += usize::from(may_commit_alone(&command));
-        }
+        self.cross_slot += usize::from(spans_slots(&command));
         self.write_bytes += command.bytes();
         add(&mut self.writes, command, self.capacity);
     }

@@ -2,8 +2,7 @@
 //! *run*): server, keyspace, multi-step and blocking commands, and reads of keys in several groups.
 //!
 //! Scripts and multi-step commands run on an *overlay*: on a worker thread, against private copies of their
-//! keys. The overlay is also the fallback for a write that is too costly for the Raft log, or a pop that
-//! keeps conflicting.
+//! keys. The overlay is also the fallback for a write that is too costly for the Raft log.
 //!
 //! A blocking command is executed in *attempts*. One that finds nothing sets `Session::blocked`. The
 //! connection then waits, and submits the same command again.
@@ -14,9 +13,7 @@ use bytes::BytesMut;
 use quorate_api::error::Result;
 use quorate_commands::errors;
 use quorate_commands::plan::{Plan, ReadReplyBuilder, WriteReplyBuilder};
-use quorate_commands::planners::collections::{
-    block_timeout, dollar_id_positions, idle_reads, is_idle, last_id,
-};
+use quorate_commands::planners::collections::{dollar_id_positions, idle_reads, is_idle, last_id};
 use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
@@ -33,7 +30,6 @@ use super::prepare::Alone;
 use crate::blocking::{AttemptOutcome, after_attempt};
 use crate::classify::ExecutionMode;
 use crate::command_table::{CommandEntry, CommandKind};
-use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
 use crate::server::ServerCommand;
@@ -42,7 +38,7 @@ use crate::{command_table, keyspace, server, waiting};
 
 impl Executor<'_> {
     /// Executes the first of `frames`, and writes its reply. Returns the number of commands completed: none
-    /// if it blocks, and several if they are consecutive scripts.
+    /// if it blocks, and several if they are consecutive scripts or identical pops.
     pub(super) async fn run_alone(
         &mut self,
         alone: Alone,
@@ -63,6 +59,9 @@ impl Executor<'_> {
             Alone::Server(ServerCommand::Eval(_)) => return self.run_scripts(frames, out).await,
             Alone::Server(server) => Box::pin(server::run(server, &mut self.call(&frame[1..]))).await,
             Alone::Overlay(command) => Some(self.execute_on_overlay(command, frame).await),
+            Alone::Planned(command, ExecutionMode::Pop, _) if frames.get(1) == Some(frame) => {
+                return Box::pin(self.run_repeated_pop(command, row, frames, out)).await;
+            }
             Alone::Planned(command, mode, plan) => {
                 Box::pin(self.execute_plan(command, mode, *plan, frame)).await
             }
@@ -118,17 +117,7 @@ impl Executor<'_> {
             Plan::Write { commands, builder } if mode == ExecutionMode::Blocking => {
                 self.read_group(commands, builder, previous.is_none()).await
             }
-            Plan::Pop(takes, nothing) => {
-                let read_deadline = match block_timeout(&command.spec, &frame[1..]) {
-                    Some(_) => attempted_at + BLOCKED_READ_TIMEOUT,
-                    None => self.deadline,
-                };
-                match self.pop(takes, nothing, read_deadline).await {
-                    Ok(Some(reply)) => reply,
-                    Ok(None) => self.execute_on_overlay(command, &frame).await,
-                    Err(error) => errors::to_reply(&error),
-                }
-            }
+            Plan::Pop(pops, empty_reply) => self.pop(pops, empty_reply, mode != ExecutionMode::Pop).await,
 
             // A write within one group is tried in the Raft log first. `TooCostly` means that it was not
             // applied.
