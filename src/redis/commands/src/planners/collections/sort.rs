@@ -76,6 +76,19 @@ impl SortOptions {
         Ok(options)
     }
 
+    /// Returns the first and the last index that the `LIMIT` selects from unsorted elements, or `None` if it
+    /// selects none. With `DESC`, they count from the end.
+    fn limit_indexes(&self) -> Option<[i64; 2]> {
+        let (start, count) = self.limit.unwrap_or((0, -1));
+        let first = start.max(0);
+        let last = match count {
+            0 => return None,
+            ..0 => i64::MAX,
+            _ => first.saturating_add(count - 1),
+        };
+        Some(if self.is_descending { [-1 - last, -1 - first] } else { [first, last] })
+    }
+
     fn apply_limit<T>(&self, elements: Vec<T>) -> Vec<T> {
         let Some((start, count)) = self.limit else { return elements };
         let start = usize::try_from(start).unwrap_or(0);
@@ -91,9 +104,7 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     let options = SortOptions::parse(rest, may_store)?;
 
     Ok(StepsPlan::plan(move |call| {
-        let elements = load_elements(call, key, &options)?;
-        let elements = if options.keeps_order { elements } else { sort_elements(call, elements, &options)? };
-        let elements = options.apply_limit(elements);
+        let elements = select_elements(call, key, &options)?;
 
         let mut columns = Vec::new();
         let mut budget = ReplyBudget::default();
@@ -126,24 +137,45 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     }))
 }
 
-fn load_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
-    let all = |key| vec![key, Bytes::from_static(b"0"), Bytes::from_static(b"-1")];
-    let kind = call("type", vec![key.clone()])?;
-    let mut elements = strings(match kind {
-        Value::Simple("list") => call("lrange", all(key))?,
-        Value::Simple("set") => call("smembers", vec![key])?,
-        Value::Simple("zset") => call("zrange", all(key))?,
-        Value::Simple("none") => Value::Null,
+/// Returns the elements within the `LIMIT`, in the requested order.
+fn select_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+    let range_command = match call("type", vec![key.clone()])? {
+        Value::Simple("list") => Some("lrange"),
+        Value::Simple("zset") => Some("zrange"),
+        Value::Simple("set") => None,
+        Value::Simple("none") => return Ok(Vec::new()),
         _ => return Err(wrong_type()),
-    });
-    if kind == Value::Simple("set") {
-        // A set has no order. Redis sorts it lexicographically for `STORE` and in scripts.
-        elements.sort_unstable();
-    }
-    if options.keeps_order && options.is_descending {
+    };
+    let mut read_range = |name, ends: [i64; 2]| {
+        let [first, last] = ends.map(|index| Bytes::from(index.to_string()));
+        call(name, vec![key.clone(), first, last]).map(strings)
+    };
+
+    let mut elements = match range_command {
+        // These types have an order of their own, so only the range is read.
+        Some(name) if options.keeps_order => {
+            let Some(ends) = options.limit_indexes() else { return Ok(Vec::new()) };
+            let mut elements = read_range(name, ends)?;
+            if options.is_descending {
+                elements.reverse();
+            }
+            return Ok(elements);
+        }
+        Some(name) => read_range(name, [0, -1])?,
+        None => {
+            // A set has no order. Redis sorts it lexicographically for `STORE` and in scripts.
+            let mut members = strings(call("smembers", vec![key])?);
+            members.sort_unstable();
+            members
+        }
+    };
+
+    if !options.keeps_order {
+        elements = sort_elements(call, elements, options)?;
+    } else if options.is_descending {
         elements.reverse();
     }
-    Ok(elements)
+    Ok(options.apply_limit(elements))
 }
 
 /// Parses a `SORT` weight like `strtod`: skips leading blanks, stops at NUL, reads "" as 0.

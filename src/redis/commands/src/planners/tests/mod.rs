@@ -8,6 +8,7 @@ mod differences;
 mod errors;
 mod fake_server;
 mod plans;
+mod sort;
 mod stream_times;
 mod transcripts;
 
