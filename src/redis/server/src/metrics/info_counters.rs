@@ -12,13 +12,14 @@ use super::RespMetrics;
 use crate::command_table;
 use crate::limits::{LATENCY_BUCKETS, RESP_RATE_INTERVAL};
 
-/// The values of all counters at one moment.
+/// The statistics of the commands that were called, by name.
+pub(crate) type CommandTotals = BTreeMap<&'static str, CommandStats>;
+
+/// The values of the counters at one moment, apart from those of each command, which take far longer to sum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     /// Counters by their names in `INFO`.
     pub(crate) stats: BTreeMap<&'static str, u64>,
-    /// Statistics by command name. Commands that were never called are omitted.
-    pub(crate) commands: BTreeMap<&'static str, CommandStats>,
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
@@ -59,12 +60,7 @@ impl Totals {
         for (code, count) in &mut self.errors {
             *count = count.saturating_sub(earlier(code));
         }
-        let earlier = |name: &str| before.commands.get(name).copied().unwrap_or_default();
-        for (name, calls) in &mut self.commands {
-            *calls = calls.since(earlier(name));
-        }
         self.errors.retain(|_, count| *count > 0);
-        self.commands.retain(|_, calls| *calls != CommandStats::default());
         self
     }
 }
@@ -86,10 +82,9 @@ impl RespMetrics {
             return;
         }
 
-        // Summing all counters is skipped while the node is idle. The range includes the extra row for
-        // unknown commands.
+        // Summing all counters is skipped while the node is idle.
         let commands = if self.has_new_calls.swap(false, Relaxed) {
-            (0..=command_table::rows()).map(|row| self.command_stats(row).calls).sum()
+            self.calls()
         } else {
             sample.map_or(0, |last| last.counts[0])
         };
@@ -109,27 +104,48 @@ impl RespMetrics {
     }
 
     pub(crate) fn since_reset(&self, node: &ClusterNode) -> Totals {
-        self.totals(node).since(&self.reset.lock())
+        self.totals(node).since(&self.reset.lock().0)
+    }
+
+    pub(crate) fn commands_since_reset(&self) -> CommandTotals {
+        let mut commands = self.command_totals();
+        let (_, before) = &*self.reset.lock();
+        for (name, calls) in &mut commands {
+            *calls = calls.since(before.get(name).copied().unwrap_or_default());
+        }
+        commands.retain(|_, calls| *calls != CommandStats::default());
+        commands
     }
 
     pub(crate) fn reset(&self, node: &ClusterNode) {
-        *self.reset.lock() = self.totals(node);
+        *self.reset.lock() = (self.totals(node), self.command_totals());
+    }
+
+    /// Returns the number of calls of all commands, including unknown ones.
+    fn calls(&self) -> u64 {
+        let mut calls = 0;
+        for row in self.rows.copies().flat_map(|rows| &rows.0) {
+            for count in &row.latencies {
+                calls += count.load(Relaxed);
+            }
+        }
+        calls
+    }
+
+    fn command_totals(&self) -> CommandTotals {
+        let rows = (0..command_table::rows()).map(|row| (row, self.command_stats(row)));
+        let called = rows.filter(|(_, calls)| *calls != CommandStats::default());
+        called.map(|(row, calls)| (command_table::name_of(row), calls)).collect()
     }
 
     fn totals(&self, node: &ClusterNode) -> Totals {
         let errors = self.errors.lock().clone();
 
-        // The extra row counts unknown commands. It is part of the total, but has no name to list.
-        let rows = (0..=command_table::rows()).map(|row| (row, self.command_stats(row)));
-        let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
-        let named =
-            rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
-
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let [hits, misses] = node.hits_and_misses();
         let stats = BTreeMap::from([
             ("total_connections_received", count(&self.accepted)),
-            ("total_commands_processed", processed),
+            ("total_commands_processed", self.calls()),
             ("total_net_input_bytes", self.bytes_in.total()),
             ("total_net_output_bytes", self.bytes_out.total()),
             ("rejected_connections", count(&self.rejected)),
@@ -141,10 +157,6 @@ impl RespMetrics {
             ("total_error_replies", errors.values().sum()),
         ]);
 
-        Totals {
-            stats,
-            commands: named.map(|(row, calls)| (command_table::name_of(row), calls)).collect(),
-            errors,
-        }
+        Totals { stats, errors }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use info_counters::{CommandStats, RateSample, Totals};
+use info_counters::{CommandStats, CommandTotals, RateSample, Totals};
 use parking_lot::Mutex;
 use quorate_commands::protocol::Value;
 use quorate_primitives::time::BootTime;
@@ -58,7 +58,7 @@ pub(crate) struct RespMetrics {
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
-    reset: Mutex<Totals>,
+    reset: Mutex<(Totals, CommandTotals)>,
     rate_sample: Mutex<Option<RateSample>>,
     /// Whether a call was recorded after the last sample of the rates that `INFO` shows.
     has_new_calls: AtomicBool,

@@ -257,8 +257,8 @@ pub(super) fn role(call: &Call<'_>) -> Value {
     })
 }
 
-fn commandstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
-    let lines = totals.commands.iter().map(|(name, stats)| {
+fn commandstats(call: &Call<'_>, _: &Totals) -> InfoLines {
+    let lines = call.shared.metrics.commands_since_reset().into_iter().map(|(name, stats)| {
         let each_us = stats.total_us as f64 / stats.calls.max(1) as f64;
         format!(
             "cmdstat_{name}:calls={},usec={},usec_per_call={each_us:.2},rejected_calls={},failed_calls={}",

@@ -64,7 +64,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
 
 fn histograms(call: &Call<'_>, names: &[Bytes]) -> Value {
     let is_requested = |name: &str| names.is_empty() || names.iter().any(|other| is_keyword(other, name));
-    let commands = call.shared.metrics.since_reset(call.node).commands;
+    let commands = call.shared.metrics.commands_since_reset();
     let called = commands.into_iter().filter(|(name, stats)| stats.calls > 0 && is_requested(name));
     Value::Map(called.map(|(name, stats)| (Value::text(name), histogram(&stats))).collect())
 }
