@@ -235,8 +235,8 @@ pub const EXPIRED_HASHES_PER_ENTRY: usize = 1024;
 pub const SCAN_KEYS_MAX: usize = 4096;
 /// The most entries that one scan page visits, whether or not it returns them. The map is locked meanwhile.
 pub const SCAN_VISITED_MAX: usize = 8192;
-/// A scan hashes each key that it visits. So for every this many bytes of its key, an entry counts as one
-/// more visit towards [`SCAN_VISITED_MAX`].
+/// A scan hashes or compares each key that it visits. So for every this many bytes of its key, an entry
+/// counts as one more visit towards [`SCAN_VISITED_MAX`].
 pub const SCAN_VISIT_KEY_BYTES: usize = 512;
 /// The most bytes of keys and values in one scan page. The first value is returned whatever its size.
 pub const SCAN_BYTES_MAX: usize = 8 << 20;

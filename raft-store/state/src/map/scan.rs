@@ -18,7 +18,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::leaf::FoundRecord;
-use super::{Entry, KeyHash, KeyView, Slots, Usage};
+use super::{Entry, KeyHash, KeyRef, KeyView, SlotSet, Slots, TtlMap, Usage, used_slots};
 use crate::key_hash::hash_of;
 
 /// A range of slots: the first and the last one.
@@ -142,35 +142,27 @@ impl<'a> KeyView<'a> {
             return None;
         }
         let mut builder = ScanPageBuilder::default();
-        let slots = request.slots.iter().flat_map(|&(first, last)| first.max(request.from.slot)..=last);
-        for (position, found) in self.keyspace.slots().entries(slots, request.from) {
-            if builder.is_full_before(position, request, &found) {
-                builder.page.next = Some(position);
-                break;
-            }
-            builder.visit(position, &found);
-            if request.matches(&found) && self.is_alive(&found) {
-                builder.push(request, found);
+        let stored = self.keyspace.slots();
+        if stored.usage().of(request.namespace).keys == 0 {
+            return Some(builder.page);
+        }
+
+        let from = request.from;
+        let slots = request.slots.iter().flat_map(|&(first, last)| first.max(from.slot)..=last);
+        let tables = slots.filter_map(|slot| Some((slot, stored.table(slot)?)));
+        for (slot, table) in tables.filter(|(_, table)| table.usage().of(request.namespace).keys > 0) {
+            for found in table.iter_from(if slot == from.slot { from.hash } else { 0 }) {
+                builder.page.next = builder.end_before(slot, request, &found);
+                if builder.page.next.is_some() {
+                    return Some(builder.page);
+                }
+                builder.visit(slot, found.record.key);
+                if request.matches(&found) && self.is_alive(&found) {
+                    builder.push(request, found);
+                }
             }
         }
         Some(builder.page)
-    }
-
-    /// Counts the entries of each namespace in these slots. Returns `None` if the group does not own all of
-    /// them. This reads one count for each slot, not the keys.
-    pub fn count(&self, slots: &[SlotSpan]) -> Option<BTreeMap<NamespaceId, Usage>> {
-        if !self.owns(slots) {
-            return None;
-        }
-        let mut counts = BTreeMap::new();
-        let slots = slots.iter().flat_map(|&(first, last)| first..=last);
-        for table in slots.filter_map(|slot| self.keyspace.slots().table(slot)) {
-            for (namespace, count) in table.usage().iter() {
-                let all: &mut Usage = counts.entry(namespace).or_default();
-                *all = *all + count;
-            }
-        }
-        Some(counts)
     }
 
     /// Iterates over the live client entries from a position through slot `last`, in order, with their
@@ -189,8 +181,36 @@ impl<'a> KeyView<'a> {
     }
 
     fn owns(&self, slots: &[SlotSpan]) -> bool {
-        let owned = self.keyspace.owned();
-        slots.iter().all(|&(first, last)| last < SLOTS && (first..=last).all(|slot| owned.contains(slot)))
+        slots.iter().all(|&(_, last)| last < SLOTS)
+            && slots.iter().copied().collect::<SlotSet>().without(self.keyspace.owned()).is_empty()
+    }
+}
+
+impl TtlMap {
+    /// Counts the entries of each namespace in these slots. Returns `None` if the group does not own all of
+    /// them.
+    ///
+    /// This subtracts the other slots from the map's totals. Unless slots are migrating, a count of the
+    /// whole group has no others.
+    pub fn count(&self, slots: &[SlotSpan]) -> Option<BTreeMap<NamespaceId, Usage>> {
+        if !self.view().owns(slots) {
+            return None;
+        }
+
+        let stored = self.keyspace.slots();
+        let mut usage = stored.usage().clone();
+        let others = self.used_slots_besides(slots);
+        if !others.is_empty() {
+            for table in others.iter().filter_map(|slot| stored.table(slot)) {
+                usage.subtract_all(table.usage());
+            }
+        }
+        Some(usage.iter().collect())
+    }
+
+    fn used_slots_besides(&self, slots: &[SlotSpan]) -> SlotSet {
+        used_slots(self.keyspace.owned(), &self.txns, &self.incoming)
+            .without(&slots.iter().copied().collect())
     }
 }
 
@@ -221,25 +241,28 @@ impl ScanRequest {
 
 /// A page of scan results that is being filled.
 #[derive(Debug, Default)]
-struct ScanPageBuilder {
+struct ScanPageBuilder<'a> {
     page: KeyPage,
-    /// The position of the last entry that was visited.
-    last: Option<Position>,
+    /// The last entry that was visited. Keys are hashed only once the page is full, because that would take
+    /// most of the time of a scan that matches few.
+    last: Option<(Slot, KeyRef<'a>)>,
     /// The entries visited so far, whether or not they match. A long key counts as several, because it is
-    /// hashed.
+    /// compared with the prefix.
     visited: usize,
     /// The size of the keys and uncompressed values in the page.
     bytes: usize,
 }
 
-impl ScanPageBuilder {
-    /// Returns whether the scan page ends before this entry: the page is full, and the last visited entry has
-    /// a different position.
-    fn is_full_before(&self, position: Position, request: &ScanRequest, next: &FoundRecord<'_>) -> bool {
-        let full = self.page.found.len() >= request.limit.clamp(1, SCAN_KEYS_MAX)
+impl<'a> ScanPageBuilder<'a> {
+    /// Returns the position of this entry if the scan page ends before it: the page is full, and the last
+    /// visited entry has a different position.
+    fn end_before(&self, slot: Slot, request: &ScanRequest, next: &FoundRecord<'_>) -> Option<Position> {
+        let is_full = self.page.found.len() >= request.limit.clamp(1, SCAN_KEYS_MAX)
             || self.visited >= SCAN_VISITED_MAX
             || !self.has_capacity(request, next);
-        full && self.last.is_some_and(|last| last != position)
+        let (last_slot, last_key) = self.last.filter(|_| is_full)?;
+        let position = Position { slot, hash: hash_of(next.record.key) };
+        (position != Position { slot: last_slot, hash: hash_of(last_key) }).then_some(position)
     }
 
     fn has_capacity(&self, request: &ScanRequest, found: &FoundRecord<'_>) -> bool {
@@ -248,9 +271,9 @@ impl ScanPageBuilder {
         self.bytes == 0 || self.bytes + bytes <= request.bytes.min(SCAN_BYTES_MAX)
     }
 
-    fn visit(&mut self, position: Position, found: &FoundRecord<'_>) {
-        self.last = Some(position);
-        self.visited += 1 + found.record.key.user_key.len() / SCAN_VISIT_KEY_BYTES;
+    fn visit(&mut self, slot: Slot, key: KeyRef<'a>) {
+        self.last = Some((slot, key));
+        self.visited += 1 + key.user_key.len() / SCAN_VISIT_KEY_BYTES;
     }
 
     fn push(&mut self, request: &ScanRequest, found: FoundRecord<'_>) {

@@ -235,7 +235,7 @@ impl Migration {
         }
 
         let bytes_of = |slots: &SlotSet| {
-            let usage = replica.map().read().view().count(&slots.spans()).unwrap_or_default();
+            let usage = replica.map().read().count(&slots.spans()).unwrap_or_default();
             usage.values().map(|usage| usage.bytes).sum::<u64>()
         };
         let before = slots.clone();

@@ -318,7 +318,7 @@ impl Reads {
                 Some(QueryOutput::Keys(all))
             }
             GroupQuery::Page(walk) => map.view().scan(walk).map(QueryOutput::Page),
-            GroupQuery::Count(slots) => map.view().count(slots).map(QueryOutput::Count),
+            GroupQuery::Count(slots) => map.count(slots).map(QueryOutput::Count),
             GroupQuery::Compare(keys) => {
                 let met = keys.iter().all(|(key, condition)| map.meets(key.borrow(), *condition));
                 Some(QueryOutput::Compared(met))

@@ -19,6 +19,7 @@ use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_primitives::slot::{SLOTS, Slot, slot_of_prefix};
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::random;
+use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
 use tokio::time::Instant;
 
@@ -120,7 +121,8 @@ impl Reader {
         let limit = scan.limit.clamp(1, SCAN_KEYS_MAX);
         let mut page = PageBuilder::default();
         let mut position = Some(from);
-        let mut slots = self.slots_of_keys(limit, from.slot());
+        let mut slots = self.slots_of_keys(scan.namespace, limit, from.slot());
+        let mut time_slice = YieldBudget::default();
 
         for _ in 0..SCAN_PASSES_MAX {
             let Some(from) = position else { break };
@@ -145,18 +147,19 @@ impl Reader {
                 break;
             }
             slots = slots.saturating_mul(SCAN_WIDENING);
+            time_slice.yield_if_exhausted().await;
         }
 
         page.finish(position).map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))
     }
 
-    /// Estimates how many slots hold this many keys, from this node's replica of the group that owns `slot`.
-    /// No result depends on the estimate.
-    fn slots_of_keys(&self, keys: usize, slot: Slot) -> usize {
+    /// Estimates how many slots hold this many keys of a namespace, from this node's replica of the group
+    /// that owns `slot`. No result depends on the estimate.
+    fn slots_of_keys(&self, namespace: NamespaceId, keys: usize, slot: Slot) -> usize {
         let group = self.router.metadata().and_then(|metadata| metadata.group_of(slot));
         let Some(replica) = group.and_then(|group| self.router.storage.replicas.get(group)) else { return 1 };
         let map = replica.map().read();
-        let stored = map.stats().keys as usize;
+        let stored = map.keyspace().namespace_usage(namespace).keys as usize;
         let slots = map.owned().1.len();
         (keys * slots).checked_div(stored).map_or(SLOTS.into(), |slots| slots + 1)
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_primitives::limits::SCAN_KEYS_MAX;
+
 use crate::support::{Cluster, Redis};
 
 const KEYS: usize = 300;
@@ -47,4 +49,31 @@ async fn pages_have_count_keys_with_any_number_of_groups() {
         assert!(sizes.iter().all(|size| *size == COUNT), "{groups} groups: {sizes:?}, {last:?}");
         cluster.stop().await;
     }
+}
+
+/// Without the prefix, the groups would return all keys, which fill more than one page.
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_filter_by_the_prefix_of_the_pattern() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let others: String = (0..=SCAN_KEYS_MAX).map(|number| format!(" other:{number} v")).collect();
+    assert_eq!(redis.call(&format!("MSET few:1 v few:22 v{others}")).await, "+OK");
+
+    let pages = async || -> u64 {
+        let metrics = cluster.client(0).get("/metrics").await;
+        let text = String::from_utf8_lossy(&metrics.body);
+        let scans = text.lines().filter(|line| line.starts_with("quorate_") && line.contains("\"scan\""));
+        scans
+            .filter(|line| line.contains("_total{"))
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum()
+    };
+    let before = pages().await;
+    assert_eq!(redis.call("KEYS few:?").await, "[\"few:1\"]");
+    assert_eq!(pages().await - before, 1);
+
+    let whole_scan = "[\"0\", [\"few:1\"]]";
+    assert_eq!(redis.call("SCAN 0 MATCH few:?").await, whole_scan);
+    assert_eq!(redis.exec(&["SCAN 0 MATCH few:?"]).await, format!("[{whole_scan}]"));
+    cluster.stop().await;
 }

@@ -26,6 +26,16 @@ impl Redis {
         self.0.request(args).await.unwrap().to_string()
     }
 
+    /// Sends `MULTI`, the commands and `EXEC` at once, and returns the reply to `EXEC`.
+    pub(crate) async fn exec(&mut self, commands: &[&str]) -> String {
+        let all = ["MULTI"].iter().chain(commands).chain(&["EXEC"]);
+        self.send(&all.flat_map(|command| request(command)).collect::<Vec<u8>>()).await;
+        for _ in 0..=commands.len() {
+            self.read_reply().await;
+        }
+        self.read_reply().await
+    }
+
     /// Sends raw bytes.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         self.0.send(bytes).await.unwrap();

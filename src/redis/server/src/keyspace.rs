@@ -15,7 +15,7 @@ use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
 use quorate_primitives::key::Key;
-use quorate_primitives::limits::SCAN_KEYS_MAX;
+use quorate_primitives::limits::{KEY_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
@@ -122,12 +122,21 @@ pub(crate) async fn key_statistic(
 
 async fn page(node: &ClusterNode, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {
     let consistency = scan.consistency;
-    let page = node.scan(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, deadline).await?;
+    let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
+    let page =
+        node.scan_prefix(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, &prefix, deadline).await?;
     let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
     if let Some(kind) = plan.kind {
         keys = filter_by_type(node, keys, &kind, consistency, deadline).await?;
     }
     Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
+}
+
+/// Returns a prefix of every key that matches a pattern, by which the groups filter their keys.
+pub(crate) fn scan_prefix(pattern: &Glob) -> Vec<u8> {
+    let mut prefix = pattern.literal_prefix();
+    prefix.truncate(KEY_BYTES_MAX);
+    prefix
 }
 
 pub(crate) async fn filter_by_type(
@@ -147,9 +156,10 @@ pub(crate) async fn filter_by_type(
 /// Returns every matching key. Scans page by page, and fails if the keys do not fit in one reply.
 async fn keys(node: &ClusterNode, mut scan: Scan, pattern: &Glob) -> Result<Value> {
     let deadline = Instant::now() + REQUEST_TIMEOUT_MAX;
+    let prefix = scan_prefix(pattern);
     let mut matched = Matched::default();
     loop {
-        let page = node.scan(scan.clone(), deadline).await?;
+        let page = node.scan_prefix(scan.clone(), &prefix, deadline).await?;
         scan.cursor = page.next;
         if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) || scan.cursor == 0 {
             return Ok(matched.into_reply());

@@ -10,7 +10,7 @@ use quorate_primitives::time::GroupTime;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
 use crate::command::{AssignSlots, Command, Condition, Content, Expiry, Set};
-use crate::map::{Lookup, SlotSet, TtlMap};
+use crate::map::Lookup;
 
 const ALL: SlotSpan = (0, SLOTS - 1);
 
@@ -162,12 +162,7 @@ fn scan_filters_by_prefix_namespace_and_slots() {
     let keys_only = map.view().scan(&ScanRequest { values: false, ..all }).unwrap();
     assert!(keys_only.found.iter().all(|(_, entry)| entry.is_none()));
     let counts = |slots| -> Vec<_> {
-        map.view()
-            .count(&[slots])
-            .unwrap()
-            .into_iter()
-            .map(|(namespace, count)| (namespace, count.keys))
-            .collect()
+        map.count(&[slots]).unwrap().into_iter().map(|(namespace, count)| (namespace, count.keys)).collect()
     };
     assert_eq!((counts(ALL), counts((slot, slot))), (vec![(0, 3), (7, 1)], vec![(0, 1)]));
 }
@@ -191,7 +186,7 @@ fn count_reports_expiring_keys_and_expiry_times() {
     let expiring = [with("a", Expiry::AfterMs(10)), with("b", Expiry::AfterMs(30)), with("c", Expiry::Never)];
     let mut map = filled(100, &expiring);
     let count = |map: &TtlMap| {
-        let Usage { keys, bytes, expiring, expiry_time_sum_ms, .. } = map.view().count(&[ALL]).unwrap()[&0];
+        let Usage { keys, bytes, expiring, expiry_time_sum_ms, .. } = map.count(&[ALL]).unwrap()[&0];
         assert!(bytes > 0);
         (keys, expiring, expiry_time_sum_ms)
     };
@@ -209,18 +204,62 @@ fn scan_requires_owned_slots() {
     assert!(map.view().scan(&of(vec![(0, 49), (60, 99)])).is_some());
     for foreign in [vec![(0, 100)], vec![(0, 49), (16_000, SLOTS - 1)], vec![(99, SLOTS)]] {
         assert_eq!(map.view().scan(&of(foreign.clone())), None);
-        assert_eq!(map.view().count(&foreign), None);
+        assert_eq!(map.count(&foreign), None);
     }
 }
 
 #[test]
 fn page_visits_limited_number_of_entries() {
-    // No key is in the scanned namespace, so only the limit on visited entries ends a page.
-    let other = |number: usize| set(7, &number.to_string(), Bytes::new(), Expiry::Never);
-    let many: Vec<Command> = (0..2 * SCAN_VISITED_MAX + 5).map(other).collect();
-    let map = filled(0, &many);
-    let (seen, pages) = scan_all(&map, request(Position::default(), 9));
+    // No key has the prefix, so only the limit on visited entries ends a page.
+    let map = filled(0, &three_pages_of_keys(0));
+    let (seen, pages) =
+        scan_all(&map, ScanRequest { prefix: b"x".into(), ..request(Position::default(), 9) });
     assert_eq!((seen.len(), pages), (0, 3));
+}
+
+fn three_pages_of_keys(namespace: NamespaceId) -> Vec<Command> {
+    let numbered = |number: usize| set(namespace, &number.to_string(), Bytes::new(), Expiry::Never);
+    (0..2 * SCAN_VISITED_MAX + 5).map(numbered).collect()
+}
+
+#[test]
+fn scan_visits_no_slot_without_its_namespace() {
+    for (few, many) in [(0, 7), (7, 0)] {
+        let mut commands = three_pages_of_keys(many);
+        commands.extend(["a", "b", "c"].map(|name| set(few, name, Bytes::new(), Expiry::Never)));
+        let map = filled(0, &commands);
+        let (seen, pages) = scan_all(&map, ScanRequest { namespace: few, ..request(Position::default(), 9) });
+        assert_eq!((seen.len(), pages), (3, 1), "namespace {few}");
+    }
+}
+
+#[test]
+fn count_of_a_whole_group_reads_no_slot() {
+    let mut map = filled(0, &set_all_keys());
+    let owned = [(0, 99), (5_000, 15_999)];
+    let slots = owned.into_iter().collect();
+    map.apply(&packed(0, 0, &[Command::AssignSlots(AssignSlots { epoch: 1, slots })])).unwrap();
+    assert_eq!(map.used_slots_besides(&owned).len(), 0);
+    assert_eq!(map.used_slots_besides(&owned[1..]).len(), 100);
+}
+
+proptest! {
+    #![proptest_config(cases(64))]
+
+    /// The commands also migrate slots, whose keys the map then stores without owning them.
+    #[test]
+    fn count_equals_the_sum_of_the_owned_slots(commands in commands()) {
+        let map = filled(1_000, &[set_all_keys(), commands].concat());
+        let (_, owned) = map.owned();
+        let mut sums = BTreeMap::new();
+        for (_, table) in map.keyspace.slots().tables().filter(|(slot, _)| owned.contains(*slot)) {
+            for (namespace, usage) in table.usage().iter() {
+                let sum: &mut Usage = sums.entry(namespace).or_default();
+                *sum = *sum + usage;
+            }
+        }
+        prop_assert_eq!(map.count(&owned.spans()), Some(sums));
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Position, ValuePart};
 
 use super::Overlay;
-use crate::keyspace::{self, Matched, filter_by_type};
+use crate::keyspace::{self, Matched, filter_by_type, scan_prefix};
 use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_FLUSH_READ_KEYS, SCRIPT_KEYS_MAX};
 
 impl Overlay {
@@ -123,7 +123,8 @@ impl Overlay {
 
     fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let (mut keys, next) = self.other_keys(self.scope(), namespace, &[], plan.cursor, plan.limit)?;
+        let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
+        let (mut keys, next) = self.other_keys(self.scope(), namespace, &prefix, plan.cursor, plan.limit)?;
 
         // A cursor is a position in the scan order, so each of the overlay's keys belongs to exactly one
         // page.
@@ -141,7 +142,7 @@ impl Overlay {
 
     fn matching_keys(&mut self, pattern: &Glob) -> Result<Value, Value> {
         let mut matched = Matched::default();
-        self.visit_keys(self.scope(), self.context.namespace, &pattern.literal_prefix(), |keys| {
+        self.visit_keys(self.scope(), self.context.namespace, &scan_prefix(pattern), |keys| {
             matched.add(pattern, keys)
         })?;
         Ok(matched.into_reply())
