@@ -207,6 +207,7 @@ impl Node {
             ValuePart::Range(ends) => {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
             }
+            ValuePart::Bits(read) => read.result_bytes(),
             ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
             ValuePart::Metadata
             | ValuePart::UnixTime

@@ -1,7 +1,8 @@
 //! The writes of the node API. Every write of a client takes the same three steps:
 //!
 //! 1. It is *admitted*: given the terms of its idempotency record, if any, and charged to its rate limit.
-//! 2. [`Requests`](crate::requests::Requests) executes it, in one group or with the coordinator.
+//! 2. [`Requests`](crate::requests::Requests) executes it, in one group or with the coordinator. A
+//!    transaction without writes is executed on a snapshot instead.
 //! 3. If it has an idempotency key or a fence, its result is *unwrapped*. That includes the only place where
 //!    a refused write is replayed from its record (`docs/design/retries.md#idempotent-writes`).
 
@@ -20,6 +21,7 @@ use quorate_telemetry::trace::AccessKind;
 use tokio::time::{Instant, timeout_at};
 
 use crate::errors::{invalid_value, rejection_error};
+use crate::requests::read_only_txn::are_read_only;
 use crate::{Acknowledge, Completed, Node, Order, Write, WriteOk};
 
 impl Node {
@@ -51,12 +53,20 @@ impl Node {
         let (mut command, refusal) = write.into().into_command();
 
         let admitted = refusal.map_or_else(|| self.set_record_terms(&mut command), Err);
-        let mut result = match admitted.and_then(|()| self.admit_writes(slice::from_ref(&command))) {
-            Ok(()) => self.inner.requests.write(&command, Acknowledge::AfterCommit, deadline).await,
+        let requests = &self.inner.requests;
+        let commands = slice::from_ref(&command);
+        let mut result = match admitted.and_then(|()| self.admit_writes(commands)) {
+            Ok(())
+                if are_read_only(commands)
+                    && let Some(mut results) = requests.execute_read_only(commands, deadline).await =>
+            {
+                results.swap_remove(0)
+            }
+            Ok(()) => requests.write(&command, Acknowledge::AfterCommit, deadline).await,
             Err(refusal) => Err(refusal),
         };
 
-        self.unwrap_results(slice::from_ref(&command), slice::from_mut(&mut result), deadline).await;
+        self.unwrap_results(commands, slice::from_mut(&mut result), deadline).await;
         result
     }
 
@@ -92,6 +102,12 @@ impl Node {
         let requests = &self.inner.requests;
         let mut written = match (admitted.and_then(|()| self.admit_writes(&writes)), &*writes) {
             (Err(refusal), _) => Completed { results: vec![Err(refusal); writes.len()], stop: None },
+            (Ok(()), writes)
+                if are_read_only(writes)
+                    && let Some(results) = requests.execute_read_only(writes, deadline).await =>
+            {
+                Completed { results, stop: None }
+            }
             (Ok(()), [command]) => {
                 Completed { results: vec![requests.write(command, acknowledge, deadline).await], stop: None }
             }

@@ -87,6 +87,52 @@ impl CollectionReply {
         input.finish().map(|()| reply)
     }
 
+    /// Charges the elements of an encoded reply, which was built under another budget.
+    ///
+    /// # Errors
+    /// [`Rejection::OverBudget`] if they do not fit.
+    pub fn charge_encoded(encoded: &Bytes, budget: &mut ReplyBudget) -> Result<(), Rejection> {
+        // The client's reply is built from the same bytes, and reports them if they are corrupt.
+        Self::decode(encoded.clone()).map_or(Ok(()), |reply| reply.charge(budget))
+    }
+
+    fn charge(&self, budget: &mut ReplyBudget) -> Result<(), Rejection> {
+        match self {
+            Self::List(elements) | Self::Set(elements) => {
+                elements.iter().try_for_each(|element| element.charge(budget))
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => pairs
+                .iter()
+                .try_for_each(|(one, other)| one.charge(budget).and_then(|()| other.charge(budget))),
+            Self::Bytes(bytes) => Ok(budget.charge(bytes.len())?),
+            Self::ExpiryTimes(times) => Ok(budget.charge(size_of_val(&times[..]))?),
+            _ => Ok(budget.charge(0)?),
+        }
+    }
+
+    /// Joins the encoded [pieces](super::Selection::piece) of a range into the encoded reply.
+    ///
+    /// # Errors
+    /// If a piece does not begin like an aggregate reply.
+    pub fn join_encoded(pieces: &[Bytes]) -> Result<Bytes, DecodeError> {
+        let mut count = 0;
+        let mut bodies = Vec::with_capacity(pieces.len());
+        for piece in pieces {
+            let mut input = Decoder::new(piece.clone());
+            input.u8()?;
+            count += input.count()? as u64;
+            bodies.push(&piece[piece.len() - input.remaining()..]);
+        }
+
+        let mut out = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
+        out.extend(pieces.first().map(|piece| piece[0]));
+        put_varint(&mut out, count);
+        for body in bodies {
+            out.extend_from_slice(body);
+        }
+        Ok(out.into())
+    }
+
     /// Converts the expiry times in an encoded reply to a clock that is ahead by `by_ms`.
     pub(crate) fn shift_encoded(encoded: &mut Bytes, by_ms: i64) {
         if encoded.first() == Some(&EXPIRY_TIMES)

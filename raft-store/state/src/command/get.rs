@@ -34,7 +34,11 @@ impl ReplicatedCommand for Get {
     /// The reply size is unknown in advance, so only the arguments count. The log entry's budget, which
     /// caps the bytes that its commands return, limits the reply instead.
     fn bytes(&self) -> usize {
-        if let ValuePart::Call(call) = &self.part { call.bytes() } else { 0 }
+        match &self.part {
+            ValuePart::Call(call) => call.bytes(),
+            ValuePart::Bits(read) => read.result_bytes(),
+            _ => 0,
+        }
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
@@ -56,6 +60,7 @@ impl ReplicatedCommand for Get {
                 | ValuePart::Speculative
                 | ValuePart::UpTo(_)
                 | ValuePart::Range(_)
+                | ValuePart::Bits(_)
         ) {
             map.budget.charge(entry.uncompressed_bytes())?;
         }

@@ -33,7 +33,8 @@ impl Command {
     pub(super) fn own_work_bytes(&self, scan_bytes: impl FnOnce(&Key) -> usize) -> usize {
         match self {
             Self::OnCollection(on) => on.call.work_bytes(|| scan_bytes(&on.key)),
-            Self::Get(get) => get.part.work_bytes(|| scan_bytes(&get.key)),
+            // An earlier command of the transaction may have made the string as long as any.
+            Self::Get(get) => get.part.work_bytes(|| scan_bytes(&get.key), || VALUE_BYTES_CEILING),
             Self::Incr(incr) => scan_bytes(&incr.key),
             Self::Append(append) => scan_bytes(&append.key),
             Self::SetBit(set) => scan_bytes(&set.key),
@@ -86,9 +87,16 @@ fn stored_scan_bytes(set: &Set) -> usize {
 }
 
 impl ValuePart {
-    /// Returns the most work of reading this part, in addition to copying it.
-    pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
+    /// Returns the most work of reading this part, in addition to copying it. `len` returns an upper bound on
+    /// the length of a string.
+    #[inline]
+    pub(crate) fn work_bytes(
+        &self,
+        scan_bytes: impl FnOnce() -> usize,
+        len: impl FnOnce() -> usize,
+    ) -> usize {
         match self {
+            Self::Bits(read) => scan_bytes().saturating_add(read.work_bytes(len())),
             Self::Call(call) => call.work_bytes(scan_bytes),
             Self::Range(_) | Self::DryRun(_) | Self::Preview => scan_bytes(),
             Self::Full

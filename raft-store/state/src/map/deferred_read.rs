@@ -1,7 +1,7 @@
 //! The read path for clients' reads, which keeps expensive work out from under the map's lock.
 //!
-//! A read is *heavy* if it would process much of a large collection, or decompress a long string. Such a
-//! read is *deferred*: `get_or_defer` returns a cheap copy-on-write clone of the value, and for a
+//! A read is *heavy* if it would process much of a large collection, or decompress or scan a long string.
+//! Such a read is *deferred*: `get_or_defer` returns a cheap copy-on-write clone of the value, and for a
 //! collection a `DeferredRead` that describes the remaining work. The caller finishes the read with the
 //! methods of `Entry` below, after it has released the lock. `get_many` does the same for a batch of keys.
 //!
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::lookup::{PREFETCH_BATCH, PREFETCH_MAP_BYTES_MIN, PREFETCH_MIN};
 use super::{Entry, FoundRecord, KeyLocation, Lookup, Position, TtlMap, ValuePart};
 use crate::collection::{CollectionCall, CollectionReply, Selection};
-use crate::command::Content;
+use crate::command::{Content, Rejection};
 use crate::reply_budget::ReplyBudget;
 
 /// The first byte of an encoded [`DeferredRead`]. No encoded [`CollectionReply`] begins with it.
@@ -171,7 +171,8 @@ impl TtlMap {
                 }
             }
 
-            work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
+            let len = || if let Lookup::Hit(entry) = &found { entry.len as usize } else { 0 };
+            work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES), len);
             if !on_result(read, &mut found, Position { slot: at.slot, hash: at.hash })
                 || work_bytes > READ_WORK_BYTES_MAX
             {
@@ -212,13 +213,16 @@ fn read_or_defer(found: &FoundRecord<'_>, key: &Key, part: &ValuePart) -> Entry 
         };
         return found.record.to_entry(value, stored_bytes as u64, Content::Collection(included));
     }
-    if matches!(part, ValuePart::Range(_))
-        && found.record.is_compressed
-        && found.uncompressed_len() > HEAVY_STRING_BYTES as u64
-    {
+    if matches!(part, ValuePart::Range(_) | ValuePart::Bits(_)) && is_heavy_string_read(found, part) {
         return found.to_entry();
     }
     found.to_part(part, &mut ReplyBudget::default())
+}
+
+fn is_heavy_string_read(found: &FoundRecord<'_>, part: &ValuePart) -> bool {
+    let len = found.uncompressed_len() as usize;
+    let is_long_scan = matches!(part, ValuePart::Bits(read) if read.work_bytes(len) > HEAVY_READ_BYTES);
+    !found.record.is_collection && len > HEAVY_STRING_BYTES && (found.record.is_compressed || is_long_scan)
 }
 
 /// Like [`read_or_defer`], for a command that needs the leader's wall clock. If the command is deferred, the
@@ -280,10 +284,41 @@ impl Entry {
         }
     }
 
-    /// Returns whether the value is compressed and takes long to decompress.
-    #[inline]
-    pub fn is_slow_to_decompress(&self) -> bool {
-        matches!(self.content, Content::Compressed(_)) && self.len > HEAVY_STRING_BYTES as u64
+    /// Returns the work of the collection command that the read has deferred, apart from copying its reply.
+    pub fn deferred_work_bytes(&self, part: &ValuePart) -> usize {
+        match (&self.content, part) {
+            (Content::Collection(collection), ValuePart::Call(call)) if self.is_deferred() => {
+                call.work_bytes(|| collection.scan_bytes())
+            }
+            _ => 0,
+        }
+    }
+
+    /// Makes the entry what a `Get` in the log would have returned, and charges it to the budget of its
+    /// transaction. The entry must not be compressed, nor [remote](DeferredRead::Remote).
+    ///
+    /// # Errors
+    /// [`Rejection::OverBudget`] if the entry does not fit.
+    pub fn complete_within(&mut self, part: &ValuePart, budget: &mut ReplyBudget) -> Result<(), Rejection> {
+        let ValuePart::Call(call) = part else {
+            if let ValuePart::Bits(read) = part {
+                self.execute_bit_read(read);
+            }
+            return Ok(budget.charge(self.uncompressed_bytes())?);
+        };
+        if !self.is_deferred() {
+            return CollectionReply::charge_encoded(&self.value, budget);
+        }
+
+        let call = self.deferred_call(call);
+        if let Content::Collection(collection) = &mut self.content {
+            self.value = match call.execute_read(Some(&*collection), budget) {
+                Err(Rejection::OverBudget) => return Err(Rejection::OverBudget),
+                reply => reply.unwrap_or_else(CollectionReply::Rejected).encode(),
+            };
+            *collection = collection.kind().empty();
+        }
+        Ok(())
     }
 
     /// Decompresses a compressed value and keeps the part that was requested. A corrupt value stays as it is.
@@ -405,17 +440,6 @@ mod tests {
         }
     }
 
-    fn join(whole: CollectionReply, piece: CollectionReply) -> CollectionReply {
-        use CollectionReply::{List, Map, Pairs, Set};
-        match (whole, piece) {
-            (List(whole), List(piece)) => List([whole, piece].concat()),
-            (Set(whole), Set(piece)) => Set([whole, piece].concat()),
-            (Map(whole), Map(piece)) => Map([whole, piece].concat()),
-            (Pairs(whole), Pairs(piece)) => Pairs([whole, piece].concat()),
-            _ => panic!("the pieces have different types"),
-        }
-    }
-
     #[test]
     fn pieces_of_a_range_add_up_to_its_reply() {
         let map = filled();
@@ -441,10 +465,11 @@ mod tests {
                 while skipped < selection.count() {
                     let (count, piece) = selection.piece(collection, skipped);
                     skipped += count;
-                    pieces.push(CollectionReply::decode(piece).unwrap());
+                    pieces.push(piece);
                 }
                 assert!(pieces.len() > 1, "{line}");
-                assert!(pieces.into_iter().reduce(join) == entry.call_reply(&call(line)).ok(), "{line}");
+                let joined = CollectionReply::decode(CollectionReply::join_encoded(&pieces).unwrap());
+                assert!(joined.ok() == Some(entry.call_reply(&call(line)).unwrap()), "{line}");
             }
         }
     }

@@ -142,6 +142,7 @@ impl<'a> FoundRecord<'a> {
         let value = match (shared, part) {
             (Some(shared), _) => shared,
             (None, ValuePart::Call(_)) => CollectionReply::Rejected(Rejection::WrongType).encode(),
+            (None, ValuePart::Bits(read)) => read.value_of(&stored),
             (None, part) => Bytes::copy_from_slice(part.of(&stored)),
         };
         let content =

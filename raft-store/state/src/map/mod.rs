@@ -25,6 +25,7 @@
 
 mod active_expiry;
 mod apply;
+mod bit_read;
 mod bulk_load;
 mod byte_range;
 mod checkpoint;
@@ -73,6 +74,7 @@ mod validate;
 mod watch;
 
 pub(crate) use apply::Change;
+pub use bit_read::{BitRange, BitRead, RangeUnit};
 pub(crate) use bulk_load::SlotsBuilder;
 pub use byte_range::IndexRange;
 pub use deferred_read::{DeferredRead, KeyRead, ViewHandle};

@@ -5,13 +5,16 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_primitives::codec::{
+    DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint,
+};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::PREVIEW_BYTES;
 use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_primitives::time::{GroupTime, UnixTime};
+use quorate_primitives::version::ClusterVersion;
 
-use super::IndexRange;
+use super::{BitRead, IndexRange};
 use crate::chunk::Value;
 use crate::collection::{CollectionCall, CollectionReply};
 use crate::command::{Content, content, decompress, put_content};
@@ -53,6 +56,9 @@ pub enum ValuePart {
     /// The entire value of a distributed lock, and only the metadata of any other entry. It needs cluster
     /// version 4.
     IfLock,
+    /// The result of a computation on the bits of a string; see [`BitRead::numbers`]. It needs cluster
+    /// version 4, so the sender calls [`Self::at_version`].
+    Bits(Box<BitRead>),
 }
 
 impl ValuePart {
@@ -61,6 +67,17 @@ impl ValuePart {
     #[inline]
     pub fn is_use(&self) -> bool {
         !matches!(self, Self::Metadata | Self::UnixTime | Self::Preview | Self::IfLock)
+    }
+
+    /// Returns the part to send to a cluster of the version that `version` returns. Before version 4, the
+    /// reader computes a bit read from the whole string.
+    #[inline]
+    #[must_use]
+    pub fn at_version(&self, version: impl FnOnce() -> ClusterVersion) -> Self {
+        match self {
+            Self::Bits(_) if version() < ClusterVersion::V4 => Self::Full,
+            part => part.clone(),
+        }
     }
 
     /// Returns the part to read when the leader's wall clock shows `wall_ms`.
@@ -83,6 +100,7 @@ impl ValuePart {
             | Self::Metadata
             | Self::UnixTime
             | Self::IfLock
+            | Self::Bits(_)
             | Self::Call(_)
             | Self::DryRun(_) => &[],
             Self::Preview => &value[..value.len().min(PREVIEW_BYTES)],
@@ -110,6 +128,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
         ValuePart::Speculative => out.push(8),
         ValuePart::UnixTime => out.push(9),
         ValuePart::IfLock => out.push(10),
+        ValuePart::Bits(read) => put_value(out, &(11_u8, &**read)),
         ValuePart::UpTo(bytes) => {
             out.push(6);
             put_varint(out, *bytes);
@@ -128,7 +147,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
 ///
 /// # Errors
 ///
-/// If the input is truncated, or has an unknown selector or an invalid collection call.
+/// If the input is truncated, or has an unknown selector or an invalid collection call or bit read.
 pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
     Ok(match input.u8()? {
         0 => ValuePart::Full,
@@ -145,6 +164,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
         8 => ValuePart::Speculative,
         9 => ValuePart::UnixTime,
         10 => ValuePart::IfLock,
+        11 => ValuePart::Bits(Box::new(BitRead::decode(input)?)),
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }

@@ -106,12 +106,17 @@ impl Reader {
         if found.entry.is_some() {
             return start.has_entry_of(found);
         }
-        // An absent key may have been deleted or have expired since. Only a replica that has all changes up
-        // to the read can rule that out.
-        let Some(absent @ Condition::AbsentSince(_)) = start.condition else { return false };
-        let Some(replica) = self.router.storage.replicas.get(start.group) else { return false };
+        // An absent key may have been deleted or have expired since.
+        let Some(Condition::AbsentSince(since)) = start.condition else { return false };
+        found.group == start.group && self.was_absent_since(since, key, found)
+    }
+
+    /// Returns whether a key was certainly absent from a revision until it was `found` absent. Only a
+    /// replica that has all changes up to that read can show this.
+    pub(crate) fn was_absent_since(&self, since: Revision, key: &Key, found: &ReadOk) -> bool {
+        let Some(replica) = self.router.storage.replicas.get(found.group) else { return false };
         let map = replica.map().read();
-        found.group == start.group && map.revision() >= found.revision && map.meets(key, absent)
+        map.revision() >= found.revision && map.meets(key, Condition::AbsentSince(since))
     }
 
     /// Returns whether the results of all `reads` certainly form a snapshot.

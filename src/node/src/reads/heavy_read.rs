@@ -17,9 +17,10 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::{HEAVY_READ_BYTES, REPLY_BYTES_MAX};
 use quorate_primitives::{GroupId, blocking};
 use quorate_state::chunk::Value;
-use quorate_state::collection::Selection;
+use quorate_state::collection::{CollectionReply, Selection};
 use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Entry, Lookup, ValuePart, ViewHandle};
+use quorate_state::reply_budget::ReplyBudget;
 
 use super::Views;
 use super::view_reader::{ViewReader, malformed_piece};
@@ -57,6 +58,21 @@ impl RangeReader {
         self.skipped += elements;
         Ok(Some(piece))
     }
+
+    /// Returns the whole reply as an encoded `CollectionReply`, or `None` if it exceeds the budget.
+    pub(crate) async fn read_to_end(mut self, budget: &mut ReplyBudget) -> Result<Option<Bytes>> {
+        let mut pieces = Vec::new();
+        while let Some(piece) = self.next_piece().await? {
+            if CollectionReply::charge_encoded(&piece, budget).is_err() {
+                return Ok(None);
+            }
+            pieces.push(piece);
+        }
+        blocking::compute(move || CollectionReply::join_encoded(&pieces))
+            .await
+            .map(Some)
+            .map_err(malformed_piece)
+    }
 }
 
 fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
@@ -77,9 +93,19 @@ impl Views {
             Some(DeferredRead::Remote(view)) => view,
             Some(DeferredRead::Call | DeferredRead::CallAt(_)) | None => return Ok(None),
         };
-        let count = view.count;
-        let view = self.view_reader(view.node, view.id);
-        Ok(Some(RangeReader { views: self.clone(), view, count, skipped: 0 }))
+        Ok(Some(self.reader_of(view)))
+    }
+
+    /// Returns a reader for the reply if another node keeps a frozen view for this result.
+    pub(crate) fn remote_range_reader(self: &Arc<Self>, result: &Result<ReadOk>) -> Option<RangeReader> {
+        match result.as_ref().ok()?.entry.as_ref()?.deferred()? {
+            DeferredRead::Remote(view) => Some(self.reader_of(view)),
+            _ => None,
+        }
+    }
+
+    fn reader_of(self: &Arc<Self>, ViewHandle { node, id, count }: ViewHandle) -> RangeReader {
+        RangeReader { views: self.clone(), view: self.view_reader(node, id), count, skipped: 0 }
     }
 
     fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
@@ -163,8 +189,10 @@ impl Views {
                     break;
                 }
 
-                if let ValuePart::Call(call) = part {
-                    entry.execute_deferred(call);
+                match part {
+                    ValuePart::Call(call) => entry.execute_deferred(call),
+                    ValuePart::Bits(read) => entry.execute_bit_read(read),
+                    _ => {}
                 }
                 bytes += entry.uncompressed_bytes();
             }

@@ -11,10 +11,12 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_primitives::limits::HEAVY_STRING_BYTES;
 use quorate_primitives::{GroupId, blocking};
 use quorate_runtime::client_memory::{are_evictions_pending, current_client_buffer, wait_for_evictions};
+use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::Content;
-use quorate_state::map::{DeferredRead, Entry, Lookup, client_namespace};
+use quorate_state::map::{DeferredRead, Entry, Lookup, ValuePart, client_namespace};
 use quorate_telemetry::trace;
 use tokio::time::Instant;
 
@@ -57,7 +59,7 @@ impl Reader {
             } else {
                 tracing::debug!(target: trace::TARGET, group, node = self.router.id, "route");
                 if found.iter().flatten().any(is_compressed) {
-                    Box::pin(decompress(&mut found, reads)).await;
+                    Box::pin(complete_strings(&mut found, reads)).await;
                 }
             }
         }
@@ -102,11 +104,15 @@ impl Reader {
         // The number of reads that had no result before the previous iteration.
         let mut missing = usize::MAX;
         let mut charge = current_client_buffer();
+        let mut time_slice = YieldBudget::default();
 
         while let left @ 1.. = results.iter().filter(|result| result.is_none()).count() {
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
-            if replace(&mut missing, left) == left {
-                self.router.await_table().await;
+            match replace(&mut missing, left) {
+                usize::MAX => {}
+                before if before == left => self.router.await_table().await,
+                // A local replica may serve one response after another without ever waiting.
+                _ => time_slice.yield_if_exhausted().await,
             }
 
             // Charge the results so far to the client's buffer: they stay in memory during retries.
@@ -179,12 +185,14 @@ impl Reader {
         // If clients are being disconnected for using too much memory, wait until that memory is free
         // before building more replies.
         wait_for_evictions().await;
-        let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
+        let version = || self.router.storage.cluster_version();
+        let query =
+            GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.at_version(version))).collect());
         let read = GroupRead::new(group, reads[0].consistency, query);
         match &mut self.read_group(read, deadline).await {
             Ok(response) => {
                 let mut found = take_results(group, reads, response, deadline);
-                decompress(&mut found, reads).await;
+                complete_strings(&mut found, reads).await;
                 found
             }
             Err(error) if should_reroute(error, deadline) => Vec::new(),
@@ -250,7 +258,7 @@ impl Reader {
             bytes += one.entry.as_ref().map_or(0, Entry::unshared_bytes);
             found.push(Ok(one));
         }
-        decompress(&mut found, reads).await;
+        complete_strings(&mut found, reads).await;
         Some(found)
     }
 }
@@ -259,17 +267,23 @@ fn is_compressed(found: &ReadOk) -> bool {
     found.entry.as_ref().is_some_and(|entry| matches!(entry.content, Content::Compressed(_)))
 }
 
-/// Decompresses the values in the results of `reads`, and large ones off the event loop.
-async fn decompress(results: &mut [Result<ReadOk>], reads: &[Read]) {
+/// Decompresses the values in the results of `reads`, and executes the deferred bit reads. The work on large
+/// values is done off the event loop.
+async fn complete_strings(results: &mut [Result<ReadOk>], reads: &[Read]) {
     for (result, read) in results.iter_mut().zip(reads) {
         let Ok(found) = result else { continue };
-        let Some(mut entry) = found.entry.take_if(|entry| matches!(entry.content, Content::Compressed(_)))
-        else {
-            continue;
+        let is_incomplete = |entry: &mut Entry| {
+            matches!(entry.content, Content::Compressed(_))
+                || matches!(read.part, ValuePart::Bits(_)) && entry.has_whole_string()
         };
+        let Some(mut entry) = found.entry.take_if(is_incomplete) else { continue };
+
         let part = read.part.clone();
-        let plain = blocking::compute_if(entry.is_slow_to_decompress(), move || {
+        let plain = blocking::compute_if(entry.len > HEAVY_STRING_BYTES as u64, move || {
             entry.decompress_part(&part);
+            if let ValuePart::Bits(read) = &part {
+                entry.execute_bit_read(read);
+            }
             // A corrupt value has stayed compressed, and this call returns the error for it.
             entry.decompressed()
         });

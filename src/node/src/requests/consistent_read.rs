@@ -21,6 +21,18 @@ impl Requests {
         if reads.iter().any(|read| read.consistency == Consistency::Local) {
             return self.reader.read_many(reads, deadline).await;
         }
+        match self.read_snapshot(reads, deadline).await {
+            Some(results) => results,
+            None => Box::pin(self.read_by_transaction(reads, deadline)).await,
+        }
+    }
+
+    /// Like [`Self::read_consistent`], but takes no locks. Returns `None` if the keys keep changing.
+    pub(super) async fn read_snapshot(
+        &self,
+        reads: &[Read],
+        deadline: Instant,
+    ) -> Option<Vec<Result<ReadOk>>> {
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
             // What this node knows of the keys before the read often proves that the results belong to one
             // point in time (`is_snapshot`). Otherwise a second query checks that no key has changed.
@@ -33,16 +45,21 @@ impl Requests {
                 || mutant!(ReadBetweenCommits)
                 || self.reader.is_snapshot(reads, &starts, &found)
             {
-                return results;
+                return Some(results);
             }
             let keys = reads.iter().map(|read| &read.key);
             let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
             // Boxing keeps the state of the rarer cases out of the future of every read.
             if Box::pin(self.reader.are_unchanged(&found, deadline)).await.unwrap_or(false) {
-                return results;
+                return Some(results);
+            }
+
+            // Release the frozen views that other nodes keep for the discarded results.
+            for result in &results {
+                drop(self.views.remote_range_reader(result));
             }
         }
-        Box::pin(self.read_by_transaction(reads, deadline)).await
+        None
     }
 
     /// Reads heavily contended keys in a transaction, which locks them briefly.

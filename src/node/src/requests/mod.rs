@@ -5,6 +5,7 @@ mod consistent_read;
 mod flush;
 mod namespaces;
 mod pipeline;
+pub(crate) mod read_only_txn;
 mod write;
 
 use std::sync::Arc;

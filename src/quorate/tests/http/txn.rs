@@ -196,6 +196,39 @@ async fn run_fenced(client: &Client, fence: &str, body: &Value) -> HttpResponse 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transaction_without_writes_is_not_logged() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let client = cluster.client(0);
+    let version = client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201)["version"].clone();
+    client.put("/v1/kv/default/b", r#"{"value":2}"#).await.json(201);
+    let fence = acquire(client).await;
+
+    let txn = |c_is_present: bool| {
+        json!({
+            "compare": [{"key": "a", "version": version}, {"key": "c", "present": c_is_present}],
+            "then": [{"op": "get", "key": "b"}, {"op": "get", "key": "c"}],
+            "else": [{"op": "get", "key": "a"}],
+        })
+    };
+    for headers in [&[][..], &[("X-Quorate-Fence", fence.as_str())], &[("Idempotency-Key", "once")]] {
+        let both_branches = async || {
+            for (c_is_present, value, expected) in [(false, 2, vec![200, 404]), (true, 1, vec![200])] {
+                let response =
+                    client.send("POST", "/v1/txn", headers, txn(c_is_present).to_string()).await.json(200);
+                assert_eq!((&response["succeeded"], statuses(&response)), (&json!(!c_is_present), expected));
+                assert_eq!(response["results"][0]["value"], value);
+            }
+        };
+        cluster.assert_unlogged(&format!("a transaction with {headers:?}"), both_branches).await;
+    }
+
+    let stale =
+        async || drop(run_fenced(client, "job=999999", &txn(false)).await.not_applied(412, "stale-fence"));
+    cluster.assert_unlogged("a transaction with a stale fence", stale).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn fence_guards_both_branches() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);

@@ -1,6 +1,7 @@
 //! RESP integration tests over real connections: ordering, limits, transactions, redirects and shutdown.
 
 mod amplification;
+mod bit_reads;
 mod client_memory;
 mod compressed;
 mod connection_commands;
@@ -31,6 +32,7 @@ mod mixed_pipelines;
 mod pipelined_gets;
 mod pipelines;
 mod quorum_loss;
+mod read_only_transactions;
 mod redirects;
 mod remote_collections;
 mod replication_modes;

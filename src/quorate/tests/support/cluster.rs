@@ -212,6 +212,20 @@ impl Cluster {
         &self.servers[index].client
     }
 
+    /// Checks that `requests` append nothing to any log. Ticks and other upkeep only add entries, so the
+    /// cheapest of several runs counts.
+    pub(crate) async fn assert_unlogged(&self, what: &str, mut requests: impl AsyncFnMut()) {
+        let written =
+            || self.servers.iter().map(|server| server.node.storage().entries_written()).sum::<u64>();
+        let mut counts = Vec::new();
+        while counts.len() < 10 && !counts.contains(&0) {
+            let before = written();
+            requests().await;
+            counts.push(written() - before);
+        }
+        assert!(counts.contains(&0), "log operations of {what}: {counts:?}");
+    }
+
     /// Stops every node.
     pub(crate) async fn stop(self) {
         for server in self.servers {

@@ -4,7 +4,8 @@
 //! group's version. `EXEC` sends these versions and the commands as one [`Txn`], which the group applies
 //! only if every watched key is unchanged. No other write can come in between, whichever node leads.
 //! Commands are planned as usual into *store commands* (commands of the state machine), and a read becomes
-//! a `Get` at its position in the transaction.
+//! a `Get` at its position in the transaction. If it has only reads, the node executes it on a snapshot,
+//! without a log entry.
 //!
 //! There are two other paths. If the state machine cannot execute a command from the log, such as a script
 //! or `SORT`, the whole transaction runs like a script, against private copies of its keys. And a pipelined
@@ -402,7 +403,10 @@ fn plan_one(
         Plan::Immediate(value) => Ok(QueuedReply::Ready(value)),
         Plan::Read { reads, builder } => {
             let count = reads.len();
-            commands.extend(reads.into_iter().map(|(key, part)| Command::Get(Get { key, part })));
+            let version = || node.storage().cluster_version();
+            let get =
+                |(key, part): (Key, ValuePart)| Command::Get(Get { key, part: part.at_version(version) });
+            commands.extend(reads.into_iter().map(get));
             Ok(QueuedReply::Read(count, builder))
         }
         Plan::Write { commands: own, builder } => {

@@ -157,6 +157,9 @@ impl Generator {
         if self.mix == Mix::Caching && self.random.random_bool(0.5) {
             return Command::Exec(self.several(1..4, Self::data_command));
         }
+        if self.random.random_ratio(1, 3) {
+            return Command::Exec(self.keys(0..KEYS).into_iter().map(Command::read).collect());
+        }
         let queued = |own: &mut Self| if own.random.random_bool(0.2) { own.script() } else { own.call() };
         Command::Exec(self.several(1..4, queued))
     }

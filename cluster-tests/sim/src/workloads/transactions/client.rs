@@ -15,7 +15,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::large_values::{LargeAction, STAGED_ELEMENT_CHUNKS, large_list};
 use super::list_keys::ListNames;
 use super::pipeline::PipelineCommand;
-use super::request::{ListOperation, SeenList, TxnCall, TxnResponse};
+use super::request::{ListOperation, SeenList, TxnCall, TxnResponse, reads_of};
 use crate::plan::Plan;
 use crate::world::clock::MS;
 use crate::world::seed::Seed;
@@ -175,6 +175,16 @@ impl TxnClient {
         if self.may_delegate && self.random.random_ratio(1, 6) {
             let delay = Duration::from_millis(self.random.random_range(0..=RECOVERY_DELAY_MS_MAX));
             return TxnCall::Delegated(self.operations(keys), delay);
+        }
+
+        // A transaction without writes is executed on a snapshot. After a read, it watches or compares.
+        if self.random.random_ratio(1, 6) {
+            if self.random.random() {
+                return TxnCall::Commit(seen, reads_of(&keys));
+            }
+            let mut otherwise = self.shuffled_lists(now_ns);
+            otherwise.truncate(LISTS_MAX);
+            return TxnCall::ReadBranch(seen, keys, otherwise);
         }
 
         if !seen.is_empty() && self.random.random_bool(0.6) {

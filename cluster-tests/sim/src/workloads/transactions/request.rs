@@ -12,7 +12,9 @@ use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
 use quorate_node::{Delegation, Latches, ReadOk, WriteOk};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
-use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
+use quorate_state::command::{
+    Append, BitOp, BitOperator, Branch, Command, Condition, Content, Get, Reply, Txn,
+};
 use quorate_state::map::Entry;
 use tokio::time::{Instant, sleep};
 
@@ -44,6 +46,9 @@ pub(super) enum TxnCall {
     /// Like `Commit`, but first latches the watched lists, which makes other writes to them wait. If the
     /// flag is set, it then reads them again, as a script does after a conflict.
     Latched(Vec<SeenList>, Vec<ListOperation>, bool),
+    /// An if-then-else without writes, as `/v1/txn` sends it. It reads the first of the named lists if the
+    /// compared ones are unchanged, and otherwise the second.
+    ReadBranch(Vec<SeenList>, Vec<String>, Vec<String>),
     /// Like `Commit` without watched lists, but reads each list from a copy that a multi-key command makes.
     Copied(Vec<ListOperation>),
     /// Commits operations on behalf of a sender, as for a forwarded script. The sender stops waiting after
@@ -87,7 +92,7 @@ impl TxnCall {
             Self::Large(list, action) => {
                 return vec![TxnResponse::unsuccessful(&[action.operation(list)], outcome, error.to_owned())];
             }
-            Self::ConsistentRead(..) => vec![&[][..]],
+            Self::ConsistentRead(..) | Self::ReadBranch(..) => vec![&[][..]],
             Self::Commit(_, operations)
             | Self::Latched(_, operations, _)
             | Self::Copied(operations)
@@ -113,6 +118,9 @@ impl TxnCall {
             Self::Commit(watched, operations) => commit(node, watched, operations, None, deadline).await,
             Self::Latched(watched, operations, rereads) => {
                 latched(node, watched, operations, *rereads, deadline).await
+            }
+            Self::ReadBranch(compared, then, otherwise) => {
+                read_branch(node, compared, then, otherwise, deadline).await
             }
             Self::Copied(operations) => copied(node, operations, deadline).await,
             Self::Delegated(operations, delay) => delegated(node, operations, *delay, deadline).await,
@@ -196,6 +204,37 @@ async fn commit(
     );
     let written = node.commit(txn, latches, None, deadline).await;
     to_response(watched, operations, &replies_of(written)?)
+}
+
+async fn read_branch(
+    node: &ClusterNode,
+    compared: &[SeenList],
+    then: &[String],
+    otherwise: &[String],
+    deadline: Instant,
+) -> TxnResult {
+    // HTTP cannot compare with an earlier absence. Lists are never deleted, so the present one implies it.
+    let comparison = |seen: &SeenList| match seen.unchanged {
+        Condition::AbsentSince(_) => (key(&seen.key), Condition::Absent),
+        unchanged => (key(&seen.key), unchanged),
+    };
+    let (then, otherwise) = (reads_of(then), reads_of(otherwise));
+    let branch = Branch {
+        compared: compared.iter().map(comparison).collect(),
+        then: then.iter().map(command).collect(),
+        otherwise: otherwise.iter().map(command).collect(),
+    };
+
+    match node.write(Command::Branch(branch), deadline).await.map_err(|error| failed(&error))?.reply {
+        Reply::Branched { succeeded: true, replies } => to_response(compared, &then, &replies),
+        Reply::Branched { replies, .. } => to_response(&[], &otherwise, &replies),
+        Reply::Rejected(rejection) => Err((Outcome::Fail, rejection.to_string())),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(super) fn reads_of(lists: &[String]) -> Vec<ListOperation> {
+    lists.iter().map(|list| (list.clone(), None)).collect()
 }
 
 /// Commits the operations, and concurrently acts as their sender, which queries the outcome after `delay`.

@@ -3,6 +3,7 @@
 use quorate_primitives::version::ClusterVersion;
 
 use super::*;
+use crate::map::{BitRange, BitRead, RangeUnit};
 
 pub(super) fn record(cases: &mut Cases) {
     sets_and_deletes(cases);
@@ -153,6 +154,22 @@ fn numbers_and_strings(cases: &mut Cases) {
         ("Unix time", ValuePart::UnixTime),
     ] {
         cases.on_targets(name, |key| Command::Get(Get { key, part: part.clone() }));
+    }
+    if cases.version >= ClusterVersion::V4 {
+        bit_reads(cases);
+    }
+}
+
+fn bit_reads(cases: &mut Cases) {
+    let bytes = BitRange { start: 1, end: -1, unit: RangeUnit::Byte };
+    let bits = BitRange { start: 3, end: 20, unit: RangeUnit::Bit };
+    for (name, read) in [
+        ("bit count", BitRead::Count(bytes)),
+        ("bit position", BitRead::Position { bit: false, range: bits, is_padded: true }),
+        ("bit fields", BitRead::Fields(vec![BitField { offset: 5, bits: 12, is_signed: true }])),
+    ] {
+        cases
+            .on_targets(name, |key| Command::Get(Get { key, part: ValuePart::Bits(Box::new(read.clone())) }));
     }
 }
 

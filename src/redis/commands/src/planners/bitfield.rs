@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
 use quorate_state::command::{BitField, Command, EditBitFields, FieldOp, Overflow};
+use quorate_state::map::BitRead;
 
 use super::args::{
-    PlanResult, above_value_max, at_least, integer, is_keyword, key, one_of, read_value, syntax_error,
-    write_one,
+    PlanResult, above_value_max, at_least, integer, is_keyword, key, one_of, syntax_error, write_one,
 };
-use super::bitmap::READ_BYTES_MAX;
+use super::bitmap::{READ_BYTES_MAX, read_bits};
 use super::collections::write_reply;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 use crate::plan::Context;
@@ -92,10 +92,9 @@ fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> PlanResult {
     // written.
     let len = ops.iter().map(FieldOp::needed_len).max().unwrap_or(0);
     if len == 0 {
-        let read_fields = move |value: &[u8]| {
-            Value::Array(ops.iter().map(|op| Value::Int(op.field().get(value) as i64)).collect())
-        };
-        return Ok(read_value(key(context, name)?, read_fields(&[]), move |value| read_fields(&value)));
+        let read = BitRead::Fields(ops.iter().map(FieldOp::field).collect());
+        let array = |numbers: Vec<i64>| Value::Array(numbers.into_iter().map(Value::Int).collect());
+        return Ok(read_bits(key(context, name)?, array(vec![0; ops.len()]), read, array));
     }
     if !may_write {
         return Err(Value::err("BITFIELD_RO only supports the GET subcommand"));

@@ -1,23 +1,23 @@
 //! `GETBIT`, `BITCOUNT`, `BITPOS` and `BITOP`: bitmap commands. Bit 0 is the most significant bit of the
 //! first byte.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::Key;
 use quorate_state::command::{BitOp, BitOperator, Command, Reply};
-use quorate_state::map::IndexRange;
+use quorate_state::map::{BitRange, BitRead, IndexRange, RangeUnit, ValuePart};
 
 use super::args::{
-    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, one_of, read_value,
-    syntax_error, write_one,
+    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, one_of, read_one, read_value,
+    syntax_error, unexpected_reply, write_one,
 };
-use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
-use crate::plan::Context;
+use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, READ_FAST, Spec};
+use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "getbit", 3, READ_FAST, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.2.0", "O(1)", "Get the bit at an offset.")
         .planned_by(getbit),
     Spec::new("bitmap", "bitcount", -2, READ, KeyPositions::ONE)
@@ -45,68 +45,47 @@ pub(super) fn bit_offset(arg: &[u8], bytes_max: usize) -> Result<u64, Value> {
 fn getbit(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, offset] = exactly(args)?;
     let offset = bit_offset(offset, READ_BYTES_MAX)?;
-    Ok(read_value(key(context, name)?, Value::Int(0), move |value| {
-        let byte = usize::try_from(offset / 8).ok().and_then(|at| value.get(at));
-        Value::flag(byte.is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0))
-    }))
+    let is_set = move |byte: &u8| byte & (0x80 >> (offset % 8)) != 0;
+    let plan = read_value(key(context, name)?, Value::Int(0), move |byte| {
+        Value::flag(byte.first().is_some_and(is_set))
+    });
+
+    let at = (offset / 8).cast_signed();
+    Ok(plan.with_part(ValuePart::Range(IndexRange { start: at, end: at })))
 }
 
-/// The unit in which a range is given: bytes or bits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Unit {
-    Byte,
-    Bit,
+/// Plans a computation on the bits of a string, whose group then returns only the numbers.
+pub(super) fn read_bits(key: Key, absent: Value, read: BitRead, to_reply: fn(Vec<i64>) -> Value) -> Plan {
+    let part = ValuePart::Bits(Box::new(read.clone()));
+    read_one(key, move |entry| entry.map_or(absent, |entry| to_reply(read.numbers(&entry)))).with_part(part)
 }
 
-impl Unit {
-    fn parse(arg: &[u8]) -> Result<Self, Value> {
-        one_of(arg, [("bit", Self::Bit), ("byte", Self::Byte)]).ok_or_else(syntax_error)
+/// Plans `BITCOUNT` or `BITPOS`. Redis reports an invalid range only if the key is a string.
+fn read_number(key: Key, absent: i64, read: Result<BitRead, Value>) -> Plan {
+    let only = |numbers: Vec<i64>| numbers.first().copied().map_or_else(unexpected_reply, Value::Int);
+    match read {
+        Ok(read) => read_bits(key, Value::Int(absent), read, only),
+        Err(error) => read_value(key, Value::Int(absent), |_| error).with_part(ValuePart::UpTo(0)),
     }
+}
 
-    fn bits(self, range: Range<usize>) -> Range<usize> {
-        match self {
-            Self::Byte => range.start * 8..range.end * 8,
-            Self::Bit => range,
-        }
-    }
-
-    fn units_in(self, bytes: usize) -> usize {
-        match self {
-            Self::Byte => bytes,
-            Self::Bit => bytes * 8,
-        }
-    }
+fn parse_unit(arg: &[u8]) -> Result<RangeUnit, Value> {
+    one_of(arg, [("bit", RangeUnit::Bit), ("byte", RangeUnit::Byte)]).ok_or_else(syntax_error)
 }
 
 fn bitcount(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], range) = at_least(args)?;
-    let name = key(context, name)?;
-    let range = range.to_vec();
-    // For a missing key, Redis returns 0 without validating the range.
-    Ok(read_value(name, Value::Int(0), move |value| count_in(&value, &range).unwrap_or_else(|error| error)))
+    Ok(read_number(key(context, name)?, 0, parse_count(range)))
 }
 
-fn count_in(value: &[u8], range: &[Bytes]) -> Result<Value, Value> {
-    let (ends, unit) = match range {
-        [] => (IndexRange { start: 0, end: -1 }, Unit::Byte),
-        [start, end] => (IndexRange { start: integer(start)?, end: integer(end)? }, Unit::Byte),
-        [start, end, unit] => (IndexRange { start: integer(start)?, end: integer(end)? }, Unit::parse(unit)?),
+fn parse_count(range: &[Bytes]) -> Result<BitRead, Value> {
+    let (start, end, unit) = match range {
+        [] => (0, -1, RangeUnit::Byte),
+        [start, end] => (integer(start)?, integer(end)?, RangeUnit::Byte),
+        [start, end, unit] => (integer(start)?, integer(end)?, parse_unit(unit)?),
         _ => return Err(syntax_error()),
     };
-    let range = ends.within(unit.units_in(value.len()));
-    Ok(Value::count(range.map_or(0, |range| count_ones(value, unit.bits(range)))))
-}
-
-/// Returns how many bits of a range are set. The range must not be empty.
-fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
-    let first = bits.start / 8;
-    let last = (bits.end - 1) / 8;
-    let all: usize = value[first..=last].iter().map(|byte| byte.count_ones() as usize).sum();
-
-    // The bits of the first and the last byte that lie outside the range.
-    let before = value[first] & !(0xff >> (bits.start % 8));
-    let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
-    all - (before.count_ones() + after.count_ones()) as usize
+    Ok(BitRead::Count(BitRange { start, end, unit }))
 }
 
 fn bitpos(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -116,50 +95,27 @@ fn bitpos(context: &Context, args: &[Bytes]) -> PlanResult {
         1 => true,
         _ => return Err(Value::err("The bit argument must be 1 or 0.")),
     };
-    let name = key(context, name)?;
-    let range = range.to_vec();
+
     // A missing key is treated as an infinite string of zeros.
-    let absent = Value::Int(if bit { -1 } else { 0 });
-    Ok(read_value(name, absent, move |value| position_in(&value, bit, &range).unwrap_or_else(|error| error)))
+    let absent = if bit { -1 } else { 0 };
+    Ok(read_number(key(context, name)?, absent, parse_position(bit, range)))
 }
 
-fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value> {
+fn parse_position(bit: bool, range: &[Bytes]) -> Result<BitRead, Value> {
     let (start, end, unit) = match range {
-        [] => (0, None, Unit::Byte),
-        [start] => (integer(start)?, None, Unit::Byte),
-        [start, end] => (integer(start)?, Some(integer(end)?), Unit::Byte),
+        [] => (0, None, RangeUnit::Byte),
+        [start] => (integer(start)?, None, RangeUnit::Byte),
+        [start, end] => (integer(start)?, Some(integer(end)?), RangeUnit::Byte),
         [start, end, unit] => {
             // Redis reports an invalid unit before an invalid end.
             let start = integer(start)?;
-            let unit = Unit::parse(unit)?;
+            let unit = parse_unit(unit)?;
             (start, Some(integer(end)?), unit)
         }
         _ => return Err(syntax_error()),
     };
-    let ends = IndexRange { start, end: end.unwrap_or(-1) };
-    let Some(range) = ends.clamped(unit.units_in(value.len())) else {
-        return Ok(Value::Int(-1));
-    };
-    Ok(match find_bit(value, unit.bits(range), bit) {
-        Some(at) => Value::count(at),
-        // If the range has no end, the value counts as padded with zero bits.
-        None if !bit && end.is_none() => Value::count(value.len() * 8),
-        None => Value::Int(-1),
-    })
-}
-
-fn find_bit(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
-    let mut at = bits.start;
-    while at < bits.end {
-        let byte = if bit { value[at / 8] } else { !value[at / 8] };
-        let left = byte & (0xff >> (at % 8));
-        if left != 0 {
-            let found = at / 8 * 8 + left.leading_zeros() as usize;
-            return (found < bits.end).then_some(found);
-        }
-        at = at / 8 * 8 + 8;
-    }
-    None
+    let range = BitRange { start, end: end.unwrap_or(-1), unit };
+    Ok(BitRead::Position { bit, range, is_padded: end.is_none() })
 }
 
 fn bitop(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -183,29 +139,4 @@ fn bitop(context: &Context, args: &[Bytes]) -> PlanResult {
         Reply::Deleted { .. } => Value::Int(0),
         reply => fallback_reply(reply),
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bit_ranges_match_naive_implementation() {
-        let value = [0x00, 0xf0, 0xff, 0x01];
-        let set = |at: usize| value[at / 8] & (0x80 >> (at % 8)) != 0;
-        for start in 0..32 {
-            for end in start + 1..=32 {
-                let bits = start..end;
-                assert_eq!(
-                    count_ones(&value, bits.clone()),
-                    bits.clone().filter(|at| set(*at)).count(),
-                    "{bits:?}"
-                );
-                for bit in [false, true] {
-                    let found = bits.clone().find(|at| set(*at) == bit);
-                    assert_eq!(find_bit(&value, bits.clone(), bit), found, "{bits:?} {bit}");
-                }
-            }
-        }
-    }
 }

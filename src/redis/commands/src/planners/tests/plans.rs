@@ -89,6 +89,11 @@ fn reads_fetch_only_what_the_reply_needs() {
     assert_eq!(requested("TOUCH a"), ValuePart::UpTo(0));
     assert_eq!(requested("STRLEN a"), ValuePart::UpTo(0));
     assert_eq!(requested("GETRANGE a 1 -2"), ValuePart::Range(IndexRange { start: 1, end: -2 }));
+    assert_eq!(requested("GETBIT a 17"), ValuePart::Range(IndexRange { start: 2, end: 2 }));
+    for line in ["BITCOUNT a", "BITPOS a 1", "BITFIELD_RO a GET u8 0", "BITFIELD a GET u8 0"] {
+        assert!(matches!(requested(line), ValuePart::Bits(_)), "{line}");
+    }
+    assert_eq!(requested("BITCOUNT a x y"), ValuePart::UpTo(0));
     assert_eq!(requested("GET a"), ValuePart::Full);
 }
 

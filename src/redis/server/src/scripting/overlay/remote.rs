@@ -33,6 +33,8 @@ impl Overlay {
             match part {
                 // These parts need only the metadata.
                 ValuePart::Metadata | ValuePart::UnixTime | ValuePart::UpTo(0) => {}
+                // These parts read strings, so their command fails because of the type.
+                ValuePart::Range(_) | ValuePart::Bits(_) => {}
                 ValuePart::Call(call) => {
                     if let Some(entry) = self.need(key, Some(call))? {
                         return Ok(Some(entry));
