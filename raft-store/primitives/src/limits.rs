@@ -17,6 +17,8 @@ pub const VALUE_BYTES_MAX_DEFAULT: usize = VALUE_BYTES_CEILING;
 /// Longest string or element of a collection that the store itself accepts, in bytes, whatever the
 /// configuration says.
 pub const VALUE_BYTES_CEILING: usize = 64 << 20;
+/// The most arguments of a Redis command, including its name, on a Redis port and over HTTP.
+pub const COMMAND_ARGUMENTS_MAX: usize = 1 << 20;
 /// Longest value that is compressed, in bytes. Compressing or decompressing it stalls a thread of the event
 /// loop.
 pub const COMPRESSED_VALUE_BYTES_MAX: usize = 8 << 20;
@@ -105,8 +107,8 @@ pub const IDEMPOTENCY_REMOVAL_MS: u64 = 250;
 /// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's
 /// proposals until some are acknowledged. The log entry that reaches the limit may exceed it.
 pub const SESSION_BYTES_MAX: usize = 16 << 20;
-/// The fewest bytes that a stored reply counts. The reply to a `Set` is always shorter, so a parallel replay
-/// knows the size of a session without computing replies.
+/// The fewest bytes that a stored reply counts. A session is charged this much for each command before
+/// the replies are known.
 pub const SESSION_REPLY_BYTES_MIN: usize = 64;
 /// How long a group stores replies for a silent sender, in ms of group time: twice the longest request
 /// timeout.
@@ -280,8 +282,7 @@ pub const SNAPSHOT_MEMORY_RATIO: u64 = 2;
 /// How many times a replica tries to install a received snapshot, a second apart, while the disk is full or
 /// the stored snapshot is corrupt.
 pub const SNAPSHOT_INSTALL_TRIES_MAX: u32 = 60;
-/// The most bytes of log entries replayed in one batch at startup. One more batch is decoded and one more
-/// read concurrently.
+/// The most bytes of log entries replayed in one batch at startup. The next batch is read meanwhile.
 pub const REPLAY_BATCH_BYTES: u64 = 8 << 20;
 /// The bytes that one command is assumed to copy while a snapshot is written. The map is copy-on-write
 /// then, so the command copies the page of its key, and that of an evicted key.

@@ -5,16 +5,16 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::TryStreamExt as _;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
 use parking_lot::Mutex;
 use quorate_primitives::GroupId;
-use quorate_primitives::blocking::{cores, free};
+use quorate_primitives::blocking::cores;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::REPLAY_BATCH_BYTES;
 use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
 use quorate_state::command::Command;
-use quorate_state::map::{ReplayEntry, TtlMap};
+use quorate_state::map::TtlMap;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -23,21 +23,6 @@ use super::{GroupStateMachine, blocking, catch_apply_panic, initial_map, install
 use crate::GroupLog;
 use crate::repair::CommandAddress;
 use crate::types::*;
-
-/// The number of log batches that are decoded ahead while another is applied.
-const DECODED_AHEAD: usize = 1;
-
-/// The decoded entries of one batch of the log.
-struct DecodedBatch {
-    /// The entries that contain commands.
-    entries: Vec<ReplayEntry>,
-    /// The id of each of `entries`.
-    ids: Vec<LogId>,
-    /// The last membership in the batch, if there is one.
-    members: Option<StoredMembership>,
-    /// The ids of all entries, including those without commands.
-    all_ids: Vec<LogId>,
-}
 
 impl GroupStateMachine {
     /// Loads the group's current snapshot, using the map in `preloads` if it is there, and then applies the
@@ -85,37 +70,38 @@ impl GroupStateMachine {
         // Replay the committed entries that follow the snapshot.
         let next = self.last_applied().map_or(0, |last| last.index + 1);
         let end = log.read_committed().await?.map_or(0, |last| last.index + 1);
-        let batches = log.read_batches(next, end, self.replay_batch_bytes);
-        let decoded = batches.map(|entries| async { blocking(|| DecodedBatch::decode(entries?)).await });
-        let mut decoded = pin!(decoded.buffered(1 + DECODED_AHEAD));
-        while let Some(batch) = decoded.try_next().await? {
-            self.replay(batch).await?;
+        let mut batches = pin!(log.read_batches(next, end, self.replay_batch_bytes));
+        while let Some(entries) = batches.try_next().await? {
+            self.replay(entries).await?;
         }
 
         Ok(())
     }
 
-    async fn replay(
-        &mut self,
-        DecodedBatch { entries, ids, members, all_ids }: DecodedBatch,
-    ) -> io::Result<()> {
+    async fn replay(&mut self, entries: Vec<RaftEntry>) -> io::Result<()> {
         let map = self.map.clone();
         let group = self.group;
         let replayed = blocking(move || {
             let mut map = map.write();
-            catch_apply_panic(group, |tracker| {
-                map.replay_observed(&entries, |entry, command| tracker.record(ids[entry], command));
-            })?;
-            Ok((entries, map.take_dropped()))
+            for RaftEntry { log_id, payload } in &entries {
+                let Payload::Normal(packed) = payload else { continue };
+                catch_apply_panic(group, |tracker| {
+                    map.apply_observed(packed, |command| tracker.record(*log_id, command))
+                })??;
+                drop(map.take_dropped());
+            }
+            Ok(entries)
         });
-        free(replayed.await?);
-        if let Some(members) = members {
-            self.membership = members;
+        let entries = replayed.await?;
+
+        let last = entries.last().map(|entry| entry.log_id);
+        for RaftEntry { log_id, payload } in entries {
+            self.leaderships.record(log_id);
+            if let Payload::Membership(members) = payload {
+                self.membership = StoredMembership::new(Some(log_id), members);
+            }
         }
-        for &id in all_ids.iter() {
-            self.leaderships.record(id);
-        }
-        if let Some(&last) = all_ids.last() {
+        if let Some(last) = last {
             self.publish(last, &self.map.read());
         }
         Ok(())
@@ -157,31 +143,6 @@ pub async fn replay_offline(
         }
     }
     Ok(map)
-}
-
-impl DecodedBatch {
-    fn decode(entries: Vec<RaftEntry>) -> io::Result<Self> {
-        let mut batch = Self {
-            entries: Vec::with_capacity(entries.len()),
-            ids: Vec::new(),
-            members: None,
-            all_ids: Vec::new(),
-        };
-        for RaftEntry { log_id, payload } in entries {
-            match payload {
-                Payload::Normal(packed) => {
-                    batch.entries.push(ReplayEntry::read(packed)?);
-                    batch.ids.push(log_id);
-                }
-                Payload::Blank => {}
-                Payload::Membership(members) => {
-                    batch.members = Some(StoredMembership::new(Some(log_id), members));
-                }
-            }
-            batch.all_ids.push(log_id);
-        }
-        Ok(batch)
-    }
 }
 
 /// A map, and the id of the snapshot it was built from.

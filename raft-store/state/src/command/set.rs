@@ -31,7 +31,7 @@ pub struct Set {
 impl Set {
     /// Returns the change that the command makes to its key at `now_ms`, in group time. `current` is the
     /// version and the times of the key's entry, unless the key is absent or expired.
-    pub(crate) fn change(
+    fn change(
         &self,
         current: Option<Stamp>,
         expiry_time: Option<GroupTime>,

@@ -97,7 +97,7 @@ impl TtlMap {
     }
 
     /// Applies a batch whose commands are already decoded.
-    pub(super) fn apply_decoded(
+    fn apply_decoded(
         &mut self,
         entry: &CommandBatch,
         commands: &[Command],
@@ -123,7 +123,7 @@ impl TtlMap {
 
     /// Advances group time to that of a log entry. From then on, no command or read sees a key that has
     /// expired by that time.
-    pub(super) fn advance_time(&mut self, entry: &CommandBatch) {
+    fn advance_time(&mut self, entry: &CommandBatch) {
         self.keyspace.advance(entry.time_ms(), entry.wall_ms());
 
         let now_ms = self.keyspace.time_ms();

@@ -138,7 +138,7 @@ impl TtlMap {
     /// Registers the proposals of a log entry in their senders' sessions, where the group keeps their
     /// replies. Returns the positions of the commands whose proposals are refused, for example because the
     /// sender has already learned that they were not applied.
-    pub(super) fn admit_proposals(&mut self, proposals: &[TaggedProposal]) -> BTreeSet<usize> {
+    fn admit_proposals(&mut self, proposals: &[TaggedProposal]) -> BTreeSet<usize> {
         let now_ms = self.keyspace.time_ms();
         let mut refused = BTreeSet::new();
         for proposal in proposals {

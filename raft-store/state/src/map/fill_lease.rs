@@ -16,7 +16,7 @@ use super::{KeyLocation, KeyRef, Keyspace};
 
 /// Returns whether any lease is stored. `FILL_LEASES` is the highest bit of a namespace ID: the leases of a
 /// namespace are stored under its ID with that bit set, and thus in the IDs from `FILL_LEASES` up.
-pub(super) fn has_fill_leases(keyspace: &Keyspace) -> bool {
+fn has_fill_leases(keyspace: &Keyspace) -> bool {
     keyspace.slots().usage().has_from(FILL_LEASES)
 }
 

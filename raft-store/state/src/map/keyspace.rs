@@ -186,13 +186,6 @@ pub struct MapStats {
     pub evicted_total: u64,
 }
 
-/// A change of an entry's expiry time, which the expiry index does not reflect yet.
-pub(super) struct ExpiryTimeChange<'a> {
-    pub(super) at: KeyLocation<'a>,
-    pub(super) before: Option<GroupTime>,
-    pub(super) after: Option<GroupTime>,
-}
-
 impl Keyspace {
     pub(super) fn new(header: MapHeader, slots: Slots, records: Slots, expiry_index: ExpiryIndex) -> Self {
         Self { header, slots, expiry_index, records: Records::unindexed(records), ..Self::default() }
@@ -507,18 +500,6 @@ impl Keyspace {
         let Entry { value, content, version, expiry_time, created_ms, modified_ms, .. } = entry;
         let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_probable_lock };
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
-    }
-
-    /// Lets `write` overwrite entries directly, for the parallel replay of the log at startup. It must
-    /// return every expiry time that it changed. Neither dirty keys nor the change feed record these
-    /// writes.
-    pub(super) fn write_slots<'a>(
-        &mut self,
-        write: impl FnOnce(&mut Slots) -> Vec<Vec<ExpiryTimeChange<'a>>>,
-    ) {
-        for ExpiryTimeChange { at, before, after } in write(&mut self.slots).into_iter().flatten() {
-            self.expiry_index.change(at, before, after);
-        }
     }
 
     /// Returns a key's collection if it is stored out of line. After modifying it, the caller must write or

@@ -39,7 +39,7 @@ pub(crate) struct Slots {
 
 /// The totals over all entries.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Totals {
+struct Totals {
     usage: UsageByNamespace,
     /// The number of slots that have entries.
     used: u64,
@@ -52,10 +52,6 @@ impl Slots {
 
     pub(crate) fn usage(&self) -> &UsageByNamespace {
         &self.totals.usage
-    }
-
-    pub(super) fn totals(&self) -> &Totals {
-        &self.totals
     }
 
     /// Returns the bytes of all entries and of the slots that have any, by the map's accounting.
@@ -153,46 +149,6 @@ impl Slots {
                 *self.table_cell((page * PAGE_SLOTS + index) as Slot) = table;
             }
         }
-    }
-
-    /// Splits the slots into `parts` partitions that threads can modify independently during log replay;
-    /// see [`Self::partition_of`]. Each partition starts with a copy of the overall totals, and
-    /// [`Self::join`] adds up the changes to those copies.
-    pub(super) fn split(&mut self, parts: usize) -> Vec<Self> {
-        let Self { pages, totals } = std::mem::take(self);
-        if parts == 1 {
-            return vec![Self { pages, totals }];
-        }
-        let none = || Self { pages: pages.iter().map(|_| None).collect(), totals: totals.clone() };
-        let mut split: Vec<Self> = (0..parts).map(|_| none()).collect();
-        for (number, page) in pages.into_iter().enumerate() {
-            split[number % parts].pages[number] = page;
-        }
-        split
-    }
-
-    pub(super) fn partition_of(slot: Slot, parts: usize) -> usize {
-        address(slot).0 % parts
-    }
-
-    /// Joins the partitions that [`Self::split`] made. `before` are the overall totals at the time of the
-    /// split.
-    pub(super) fn join(parts: Vec<Self>, before: &Totals) -> Self {
-        let mut joined = Self { pages: Vec::new(), totals: before.clone() };
-        for part in parts {
-            joined.totals.usage.add_all(&part.totals.usage);
-            joined.totals.usage.subtract_all(&before.usage);
-            joined.totals.used = joined.totals.used + part.totals.used - before.used;
-            if joined.pages.is_empty() {
-                joined.pages = part.pages;
-                continue;
-            }
-            let pages = joined.pages.iter_mut().zip(part.pages);
-            for (page, theirs) in pages.filter(|(_, theirs)| theirs.is_some()) {
-                *page = theirs;
-            }
-        }
-        joined
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {

@@ -52,7 +52,7 @@ struct Session {
 struct Record {
     outcome: Outcome,
     /// What the record counts towards [`SESSION_BYTES_MAX`]. Each reply counts with at least
-    /// `SESSION_REPLY_BYTES_MIN`, so that log replay knows the size without computing short replies.
+    /// `SESSION_REPLY_BYTES_MIN`.
     bytes: usize,
 }
 
