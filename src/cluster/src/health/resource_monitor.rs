@@ -130,8 +130,9 @@ impl NodeMonitor {
     /// full. It is separate from reconciliation, which may block on other nodes.
     pub(crate) async fn watch_local(self: Arc<Self>) {
         // The overhead is the resident memory outside the maps and the log. This is its lowest value since
-        // memory was last returned to the OS.
-        let mut overhead_min = u64::MAX;
+        // memory was last returned to the OS. It starts at zero, so that what the recovery has freed is
+        // returned too.
+        let mut overhead_min = 0;
         let mut next_warning = Instant::now();
 
         loop {
