@@ -17,7 +17,7 @@ NOISE = random.Random(1).randbytes(16 * MIB)
 
 
 class Container:
-    """Starts a node in a memory cgroup without swap."""
+    """Starts a node, or another process, in a memory cgroup without swap."""
 
     def __init__(self, node, limit_mib):
         require_root("to create cgroups")
@@ -26,7 +26,7 @@ class Container:
         parent = Path("/sys/fs/cgroup/memory" if self.is_v1 else "/sys/fs/cgroup")
         self.directory = parent / f"quorate-{os.getpid()}-{node.name}"
         self.directory.mkdir()
-        node.cluster.testbed.callback(self.remove)
+        node.testbed.callback(self.remove)
         if self.is_v1:
             files = {"memory.limit_in_bytes": limit_mib * MIB, "memory.swappiness": 0}
         else:

@@ -76,6 +76,7 @@ class Process:
     """A child process that can be restarted. It is killed with its descendants when its testbed ends."""
 
     def __init__(self, testbed, name, *command, env=None, cwd=None, stdin=subprocess.DEVNULL):
+        self.testbed = testbed
         self.name = name
         self.command = list(command)
         self.env = dict(env or {})

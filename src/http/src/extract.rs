@@ -24,6 +24,7 @@ use quorate_primitives::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
+use crate::limits::{JSON_ELEMENTS_MAX, OBJECT_ELEMENTS_MAX};
 use crate::problem::ApiError;
 use crate::query_string::Query;
 use crate::route::parameters::TIMEOUT;
@@ -199,19 +200,23 @@ impl RequestBody {
         Ok(bytes)
     }
 
-    /// Reads a JSON body without parsing it.
-    pub(crate) async fn json_text(self, bytes_max: usize) -> Result<Bytes> {
+    /// Reads a JSON body without parsing it. The caller must limit each list that it decodes.
+    pub(crate) fn json_text(self, bytes_max: usize) -> impl Future<Output = Result<Bytes>> {
+        self.json_text_within(bytes_max, JSON_ELEMENTS_MAX)
+    }
+
+    async fn json_text_within(self, bytes_max: usize, elements_max: usize) -> Result<Bytes> {
         if !self.is_json {
             return Err(Error::not_applied(MediaType, "unsupported content type: expected application/json"));
         }
         let text = self.bytes(bytes_max).await?;
-        request_body::check_element_count(&text)?;
+        request_body::check_element_count(&text, elements_max)?;
         Ok(text)
     }
 
-    /// Reads and parses a JSON object, within the size limit for bodies that carry no cached values.
+    /// Reads and parses a JSON object, within the limits for bodies that carry no cached values.
     pub(crate) async fn object<T: DeserializeOwned>(self, app: &AppState) -> Result<T> {
-        request_body::object(&self.json_text(app.body_bytes_max()).await?)
+        request_body::object(&self.json_text_within(app.body_bytes_max(), OBJECT_ELEMENTS_MAX).await?)
     }
 }
 
@@ -254,18 +259,23 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> Input for JsonBody<T> {
 }
 
 /// A body that is a JSON object, or empty.
-pub(crate) struct OptionalJsonBody<T>(pub(crate) Option<T>);
+pub(crate) struct OptionalJsonBody<T, const ELEMENTS_MAX: usize = OBJECT_ELEMENTS_MAX>(pub(crate) Option<T>);
 
-impl<T: DeserializeOwned> FromRequestParts<AppState> for OptionalJsonBody<T> {
+impl<T: DeserializeOwned, const ELEMENTS_MAX: usize> FromRequestParts<AppState>
+    for OptionalJsonBody<T, ELEMENTS_MAX>
+{
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
-        let text = RequestBody::from_request_parts(parts, app).await?.json_text(app.body_bytes_max()).await?;
+        let body = RequestBody::from_request_parts(parts, app).await?;
+        let text = body.json_text_within(app.body_bytes_max(), ELEMENTS_MAX).await?;
         Ok(Self(if text.is_empty() { None } else { Some(request_body::object(&text)?) }))
     }
 }
 
-impl<T: DeserializeOwned + ToSchema + Send + 'static> Input for OptionalJsonBody<T> {
+impl<T: DeserializeOwned + ToSchema + Send + 'static, const ELEMENTS_MAX: usize> Input
+    for OptionalJsonBody<T, ELEMENTS_MAX>
+{
     fn declare(route: HttpRoute) -> HttpRoute {
         let mut route = RequestBody::declare(route);
         route.description.body = Some((JSON, Schema::of::<T>()));

@@ -96,7 +96,8 @@ impl JsonObject<'_> {
         });
     }
 
-    fn json(&mut self, field: Field, json: &[u8]) {
+    /// Adds a value that is JSON already.
+    pub(crate) fn json(&mut self, field: Field, json: &[u8]) {
         self.out.extend_from_slice(field.0.as_bytes());
         self.out.extend_from_slice(json);
     }

@@ -20,6 +20,14 @@ pub const EXPLAINED_BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of array elements and object fields in a JSON body. Parsing needs far more memory for each
 /// than its text.
 pub const JSON_ELEMENTS_MAX: usize = 4 << 20;
+/// Like [`JSON_ELEMENTS_MAX`], for a body that contains no values.
+pub const OBJECT_ELEMENTS_MAX: usize = 4096;
+/// Maximum number of tags that are decoded for one value, including duplicates.
+pub const LISTED_TAGS_MAX: usize = 4096;
+/// The memory of a decoded argument of a Redis command, without its contents, in bytes.
+pub(crate) const REDIS_ARGUMENT_BYTES: usize = 64;
+/// The length from which the arguments in a body of Redis commands are counted and charged, in bytes.
+pub(crate) const REDIS_CHARGED_BODY_BYTES_MIN: usize = 4 << 10;
 /// Maximum number of commands in one request to `/v1/redis/pipeline` or `/v1/redis/multi-exec`.
 pub const REDIS_COMMANDS_MAX: usize = 10_000;
 /// Each time this many more bytes of a request body have arrived, the deadline for reading the rest is
@@ -56,6 +64,8 @@ pub const WATCH_ENDS_WITHIN: Duration = Duration::from_secs(5);
 pub const IMPORT_FUNCTION_ARGUMENTS_MAX: usize = 3;
 /// Maximum size of an import request body, in bytes. A large value is sent in chunks, one in each request.
 pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of keys in an import request.
+pub const IMPORT_KEYS_MAX: usize = 1 << 16;
 /// Default number of keys in a report of hot or big keys.
 pub const REPORTED_KEYS_DEFAULT: usize = 20;
 

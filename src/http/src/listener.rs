@@ -23,6 +23,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_cluster::Starting;
 use quorate_config::limits::HTTP_CONNECTIONS_MAX;
+use quorate_runtime::byte_queue::ByteQueue;
 use quorate_runtime::client_memory::ClientAccount;
 use quorate_runtime::task_supervision::poll_only_when_woken;
 use quorate_transport::admission::{ConnectionAdmission, Ticket};
@@ -36,13 +37,12 @@ use tokio::time::timeout;
 
 use crate::AppState;
 use crate::limits::{
-    HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_QUEUED_BODIES_DIVISOR, HTTP_QUEUED_BODY_BYTES_MIN,
-    HTTP_STOP_TIMEOUT,
+    HTTP_BODY_WAIT_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_QUEUED_BODIES_DIVISOR,
+    HTTP_QUEUED_BODY_BYTES_MIN, HTTP_STOP_TIMEOUT,
 };
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
 use crate::middleware::auth::{Embedder, Remote};
-use crate::middleware::body_queue::BodyQueue;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
@@ -64,7 +64,7 @@ pub struct ServedRoutes {
     /// Limits the number of connections. Each admitted connection holds a `Ticket`.
     admission: Arc<ConnectionAdmission>,
     /// Makes large request bodies wait for memory.
-    bodies: BodyQueue,
+    bodies: Arc<ByteQueue>,
     /// The caller of [`Self::handle_embedded`], which is created on first use.
     embedder: OnceLock<Embedder>,
 }
@@ -83,7 +83,7 @@ impl ServedRoutes {
             started: OnceLock::new(),
             metrics,
             admission,
-            bodies: BodyQueue::default(),
+            bodies: Arc::default(),
             embedder: OnceLock::new(),
         }
     }
@@ -116,7 +116,10 @@ impl ServedRoutes {
 
         let bytes_max = self.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
         // Boxing keeps the timer out of the future of every request.
-        let admitted = Box::pin(self.bodies.admit(length, bytes_max)).await;
+        let admitted = Box::pin(timeout(HTTP_BODY_WAIT_MAX, self.bodies.admit(length, bytes_max))).await;
+
+        // The clients of the admitted bodies may have stalled.
+        let admitted = admitted.unwrap_or_else(|_| self.bodies.admit_now(length, bytes_max));
 
         // Also wait briefly while the heap has no space for another large request.
         if let Some(node) = self.starting.node() {

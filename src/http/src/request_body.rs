@@ -1,7 +1,11 @@
 //! Reading of request bodies, with size limits, timeouts and a content type check for JSON endpoints.
+//!
+//! A decoded element takes far more memory than its text, so elements are limited before they are decoded: by
+//! counting those of the whole body, and with [`list`] where the body may contain values too.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 
 use axum::body::Body;
 use axum::http::HeaderValue;
@@ -12,14 +16,16 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types;
 use quorate_node::deadline::Deadline;
 use serde::Deserialize;
-use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use tokio::time::timeout_at;
 
-use crate::limits::{BODY_PROGRESS_BYTES, JSON_ELEMENTS_MAX};
+use crate::limits::{BATCH_OPERATIONS_MAX, BODY_PROGRESS_BYTES};
 use crate::problem::bad_request;
 
 /// The longest message of serde that an error quotes, in characters.
 const DETAIL_CHARS_MAX: usize = 200;
+/// The start of the error of a list above its limit. None of serde's own messages begins like this.
+const TOO_MANY: &str = "too many ";
 
 /// Reads a request body. A body whose declared length exceeds `bytes_max` is rejected without being read.
 /// The progress of a large body extends the deadline.
@@ -48,12 +54,13 @@ pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Deadlin
     Ok(bytes.into())
 }
 
-pub(crate) fn check_element_count(text: &[u8]) -> Result<()> {
+pub(crate) fn check_element_count(text: &[u8], elements_max: usize) -> Result<()> {
     // Each element takes at least one byte, so a shorter text cannot exceed the limit.
-    let elements = if text.len() > JSON_ELEMENTS_MAX { count_elements(text) } else { 0 };
-    if elements > JSON_ELEMENTS_MAX {
+    let elements = if text.len() > elements_max { count_elements(text) } else { 0 };
+    if elements > elements_max {
         let detail = format!(
-            "the JSON body has {elements} elements, and the limit is {JSON_ELEMENTS_MAX}; send large documents to /v1/raw"
+            "the JSON body has {elements} elements, and the limit is {elements_max}; split the request, or send a \
+             large document to /v1/raw"
         );
         return Err(Error::not_applied(ErrorKind::TooLarge, detail));
     }
@@ -61,7 +68,7 @@ pub(crate) fn check_element_count(text: &[u8]) -> Result<()> {
 }
 
 /// Returns an upper bound on the number of array elements and object fields, without parsing them.
-fn count_elements(json: &[u8]) -> usize {
+pub(crate) fn count_elements(json: &[u8]) -> usize {
     let mut count = 0;
     let mut is_in_string = false;
     let mut is_escaped = false;
@@ -83,8 +90,63 @@ pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
     if text.trim_ascii_start().first() != Some(&b'{') {
         return Err(bad_request("expected a JSON object"));
     }
-    serde_json::from_slice(text)
-        .map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
+    serde_json::from_slice(text).map_err(|error| parse_error(&error))
+}
+
+/// Parses a JSON array, and stops with `too-large` after `len_max` elements. `noun` names them in the error.
+pub(crate) fn list<'a, T: Deserialize<'a>>(
+    text: &'a [u8],
+    len_max: usize,
+    noun: &'static str,
+) -> Result<Vec<T>> {
+    let mut input = serde_json::Deserializer::from_slice(text);
+    let list = (&mut input).deserialize_seq(BoundedList { len_max, noun, element: PhantomData });
+    list.and_then(|list| input.end().map(|()| list)).map_err(|error| parse_error(&error))
+}
+
+/// Deserialises a field with the operations of a batch, or with one list of a transaction.
+pub(crate) fn operations<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Vec<T>, D::Error> {
+    let noun = "operations or comparisons in one list";
+    field.deserialize_seq(BoundedList { len_max: BATCH_OPERATIONS_MAX, noun, element: PhantomData })
+}
+
+struct BoundedList<T> {
+    len_max: usize,
+    noun: &'static str,
+    element: PhantomData<T>,
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "an array of {}", self.noun)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Vec<T>, A::Error> {
+        let Self { len_max, noun, .. } = self;
+        let mut list = Vec::new();
+        while list.len() < len_max {
+            let Some(element) = elements.next_element()? else { return Ok(list) };
+            list.push(element);
+        }
+
+        if elements.next_element::<IgnoredAny>()?.is_some() {
+            return Err(serde::de::Error::custom(format_args!("{TOO_MANY}{noun}: the limit is {len_max}")));
+        }
+        Ok(list)
+    }
+}
+
+fn parse_error(error: &serde_json::Error) -> Error {
+    let message = truncated_message(error);
+    if !message.starts_with(TOO_MANY) {
+        return bad_request(format!("bad JSON: {message}"));
+    }
+    let limit = message.split(" at line ").next().unwrap_or_default();
+    Error::not_applied(ErrorKind::TooLarge, format!("{limit}; send fewer at once"))
 }
 
 /// The fields of a JSON object with arbitrary names. A repeated field is an error, whereas a map would keep
@@ -205,6 +267,16 @@ mod tests {
             assert_eq!(object::<One>(bad.as_bytes()).unwrap_err().kind, ErrorKind::BadRequest, "{bad}");
         }
         assert!(object::<One>(b"{\"a\xff\":1}").is_err());
+    }
+
+    #[test]
+    fn list_is_not_decoded_beyond_its_limit() {
+        assert_eq!(list::<u8>(b"[1,2]", 2, "bytes"), Ok(vec![1, 2]));
+        assert_eq!(list::<u8>(b"[1,2]3", 2, "bytes").unwrap_err().kind, ErrorKind::BadRequest);
+
+        let error = list::<u8>(b"[1,2,3,not even JSON", 2, "bytes").unwrap_err();
+        assert_eq!(error.kind, ErrorKind::TooLarge);
+        assert_eq!(error.detail, "too many bytes: the limit is 2; send fewer at once");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::limits::EXPLAINED_BODY_BYTES_MAX;
+use crate::limits::{EXPLAINED_BODY_BYTES_MAX, LISTED_TAGS_MAX};
 use crate::problem::bad_request;
 use crate::value_encoding::HttpValue;
 use crate::{request_body, ttl};
@@ -41,8 +41,8 @@ pub(crate) struct OperationFields<'a> {
     content_type: Option<String>,
     #[serde(borrow, deserialize_with = "non_null")]
     ttl_ms: Option<&'a RawValue>,
-    #[serde(deserialize_with = "non_null")]
-    tags: Option<Vec<String>>,
+    #[serde(borrow, deserialize_with = "non_null")]
+    tags: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
     absent: Option<bool>,
     #[serde(deserialize_with = "non_null")]
@@ -141,7 +141,9 @@ impl<'a> OperationFields<'a> {
     }
 
     pub(crate) fn tags(&self) -> Result<Tags> {
-        Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))
+        let listed = |tags: &RawValue| request_body::list(tags.get().as_bytes(), LISTED_TAGS_MAX, "tags");
+        let tags: Vec<String> = self.tags.map(listed).transpose()?.unwrap_or_default();
+        Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))
     }
 
     /// Returns the negative-caching TTL in milliseconds and the tags if the body of a `PUT` marks the key as

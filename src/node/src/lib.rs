@@ -76,7 +76,8 @@ pub use features::mirror::{
 use features::read_through::Loaders;
 pub use features::read_through::{LoadedKey, ReadThrough};
 pub use features::resp_bridge::{
-    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands, RespBridge,
+    ChannelMessage, JsonCommands, JsonReply, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands,
+    RespBridge,
 };
 pub use features::watch::{
     DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches,

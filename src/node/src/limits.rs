@@ -335,6 +335,8 @@ pub const USERS_RETRY: Duration = Duration::from_millis(100);
 pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum attempts to read or merge mirrored keys that are modified concurrently.
 pub const MIRROR_TRIES_MAX: usize = 20;
+/// The most states that are decoded from one list. A request for states names far fewer keys.
+pub const MIRROR_STATES_MAX: usize = 4096;
 /// A list of mirrored key states ends at this many bytes of keys and values.
 pub const MIRROR_STATES_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of changes queued for a watcher. After an overflow, the watcher re-reads them from the

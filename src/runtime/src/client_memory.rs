@@ -264,10 +264,17 @@ impl MemoryCharge {
     #[inline]
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % CLIENT_MEMORY_UNIT_BYTES;
+        if bytes != self.own {
+            self.resize(bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.own, bytes);
         if bytes > before {
             self.account.add(bytes - before, 0);
-        } else if bytes < before {
+        } else {
             self.account.release(before - bytes, 0);
         }
     }
@@ -275,7 +282,14 @@ impl MemoryCharge {
     /// Raises the charge to at least `bytes`. A buffer keeps its memory when data is consumed from it.
     #[inline]
     pub fn grow_to(&mut self, bytes: usize) {
-        self.set(bytes.max(self.own));
+        if bytes > self.own {
+            self.set(bytes);
+        }
+    }
+
+    /// Returns whether the owner of the buffer was evicted.
+    pub fn is_evicted(&self) -> bool {
+        self.account.is_evicted()
     }
 }
 

@@ -6,7 +6,7 @@
 //! | [`clock`], [`random`] | Boot time, wall time and random numbers |
 //! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
 //! | [`batching`] | Batches, in which concurrent requests share one execution |
-//! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
+//! | [`client_memory`], [`byte_queue`], [`rate_limit`] | Limits on the memory and the request rate of clients |
 //!
 //! Call [`clock`] and [`random`] instead of `SystemTime` and `rand`, so that the simulator can provide both
 //! (feature `simulation`). Applications link this crate through `quorate-client`, so it knows nothing of
@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batching;
+pub mod byte_queue;
 pub mod client_memory;
 pub mod clock;
 pub mod limits;

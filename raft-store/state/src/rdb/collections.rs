@@ -13,7 +13,7 @@ use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::{Collection, Dict, SortedSet};
 
 /// Marks a quicklist node that consists of one large element.
-const PLAIN_NODE: u64 = 1;
+pub(super) const PLAIN_NODE: u64 = 1;
 
 pub(super) fn read(
     value_type: u8,

@@ -1,14 +1,17 @@
 //! A streaming reader for the RDB files that Redis and Valkey save or send to a replica. It accepts chunks of
 //! any size and yields one key at a time.
 //!
+//! An item is buffered until it is complete. A string above its limit is not: the reader discards it as it
+//! arrives, and reads the rest of the item with an empty string in its place.
+//!
 //! The format is defined by the Redis sources (`rdb.h`, `rdb.c`).
 
 use bytes::{Buf, Bytes};
 use quorate_primitives::codec::{DecodeError, Decoder};
-use quorate_primitives::limits::IMPORT_EXPANSION_MAX;
+use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::time::UnixTime;
 
-use super::strings::{number, skip_string, string};
+use super::strings::{OversizedPrefix, OversizedString, SkipError, Skipped, number, skip_string, string};
 use super::{DecodeBudget, RdbValue, VALKEY_VERSION, VERSION_MAX, skip_value, unsupported, update_checksum};
 
 /// A key in an RDB file.
@@ -37,6 +40,15 @@ pub enum RdbItem {
         key: Bytes,
         /// The reason why the value could not be decoded.
         error: DecodeError,
+    },
+    /// A key whose name, value or element is too long. The reader can continue after it.
+    Oversized {
+        /// The number of the Redis database that contains the key.
+        database: u32,
+        /// The name of the key, which is empty if the name itself is too long.
+        key: Bytes,
+        /// The first string that is too long.
+        string: OversizedString,
     },
     /// A key of a type that Quorate lacks. The reader can continue after it.
     Unsupported {
@@ -82,6 +94,8 @@ pub enum RdbFileError {
 const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u16 = 5;
+/// The encoding of the empty string.
+const EMPTY_STRING: u8 = 0;
 
 /// The opcodes that introduce items other than keys.
 pub(super) mod opcode {
@@ -119,15 +133,58 @@ pub struct RdbReader {
     version: u16,
     is_valkey: bool,
     database: u32,
-    /// The checksum of the bytes that have been decoded.
+    /// The checksum of the bytes that have been decoded or discarded.
     checksum: u64,
+    /// The bytes at the front of `rest` that `checksum` and `offset` must not count again, because they end
+    /// with the replacement of an oversized string.
+    counted_bytes: usize,
+    /// The bytes of an oversized string that have yet to arrive.
+    discarding_bytes: u64,
+    /// The first oversized string of the current item.
+    oversized: Option<OversizedString>,
+    /// The limit for values that are strings, if it is below that of the store.
+    value_bytes_max: Option<usize>,
 }
 
 impl RdbReader {
+    /// Creates a reader that reports a string value of more than `value_bytes_max` as oversized.
+    pub fn with_value_max(value_bytes_max: usize) -> Self {
+        Self { value_bytes_max: Some(value_bytes_max), ..Self::default() }
+    }
+
     /// Adds the next chunk of the RDB file to the reader's input.
-    pub fn push(&mut self, bytes: Bytes) {
-        self.chunks_len += bytes.len();
-        self.chunks.push(bytes);
+    pub fn push(&mut self, mut bytes: Bytes) {
+        let discarded = bytes.split_to(self.discarding_bytes.min(bytes.len() as u64) as usize);
+        self.discarding_bytes -= discarded.len() as u64;
+        self.count(&discarded);
+
+        if !bytes.is_empty() {
+            self.chunks_len += bytes.len();
+            self.chunks.push(bytes);
+        }
+    }
+
+    fn count(&mut self, bytes: &[u8]) {
+        self.offset += bytes.len() as u64;
+        self.checksum = update_checksum(self.checksum, bytes);
+    }
+
+    /// Replaces an oversized string in `rest` with an empty one, and discards its bytes from now on.
+    fn discard(&mut self, OversizedPrefix { string, remaining_bytes, encoded_bytes }: OversizedPrefix) {
+        let mut after = std::mem::take(&mut self.rest);
+        let before = after.split_to(after.len() - remaining_bytes);
+        self.count(&before[self.counted_bytes..]);
+        self.rest = [&before[..], &[EMPTY_STRING]].concat().into();
+        self.counted_bytes = self.rest.len();
+        self.oversized.get_or_insert(string);
+
+        self.discarding_bytes = encoded_bytes;
+        self.chunks_len = 0;
+        for chunk in std::iter::once(after).chain(std::mem::take(&mut self.chunks)) {
+            self.push(chunk);
+        }
+        self.is_incomplete = true;
+        self.retry_at_bytes = 0;
     }
 
     /// Signals that no more input may arrive for a while, so the next read tries to decode whatever is
@@ -164,29 +221,40 @@ impl RdbReader {
                     return Ok(None);
                 }
                 self.merge_chunks();
-                // Wait for twice as many bytes next time. Parsing a large value again for each chunk would
-                // take quadratic time.
-                self.retry_at_bytes = 2 * self.rest.len();
                 self.is_incomplete = false;
             }
 
             let mut input = Decoder::new(self.rest.clone());
-            let item =
-                if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
+            let item = if self.version == 0 {
+                self.read_header(&mut input)?.map_err(SkipError::from)
+            } else {
+                self.read_item(&mut input)
+            };
             match item {
                 Ok(item) => {
                     let read = self.rest.split_to(self.rest.len() - input.remaining());
-                    self.offset += read.len() as u64;
-                    self.checksum = update_checksum(self.checksum, &read);
-                    self.retry_at_bytes = 0;
+                    self.count(&read[self.counted_bytes..]);
+                    self.counted_bytes = 0;
+                    self.oversized = None;
                     if item.is_some() {
                         return Ok(item);
                     }
                 }
-                Err(DecodeError::UnexpectedEnd { .. }) => self.is_incomplete = true,
-                Err(DecodeError::Invalid(CHECKSUM)) => return Err(RdbFileError::Checksum),
-                Err(DecodeError::Invalid(SLOT_IMPORT)) => return Err(RdbFileError::SlotImport),
-                Err(error) => return Err(RdbFileError::Corrupt { offset: self.offset, reason: error }),
+                Err(SkipError::Oversized(prefix)) => self.discard(prefix),
+                Err(SkipError::Decode(DecodeError::UnexpectedEnd { need, have })) => {
+                    // Parsing a large value again for each chunk would take quadratic time, so wait for
+                    // half as many bytes again, or for the whole of a longer string.
+                    let missing = need.saturating_sub(have).max(self.rest.len() / 2);
+                    self.retry_at_bytes = self.rest.len().saturating_add(missing);
+                    self.is_incomplete = true;
+                }
+                Err(SkipError::Decode(DecodeError::Invalid(CHECKSUM))) => return Err(RdbFileError::Checksum),
+                Err(SkipError::Decode(DecodeError::Invalid(SLOT_IMPORT))) => {
+                    return Err(RdbFileError::SlotImport);
+                }
+                Err(SkipError::Decode(reason)) => {
+                    return Err(RdbFileError::Corrupt { offset: self.offset, reason });
+                }
             }
         }
     }
@@ -211,7 +279,7 @@ impl RdbReader {
     }
 
     /// Reads one item. Returns `None` for metadata, such as a database selector.
-    fn read_item(&mut self, input: &mut Decoder) -> Result<Option<RdbItem>, DecodeError> {
+    fn read_item(&mut self, input: &mut Decoder) -> Skipped<Option<RdbItem>> {
         let mut expiry_time_ms = None;
         loop {
             let value_type = match input.u8()? {
@@ -231,7 +299,7 @@ impl RdbReader {
                     input.u8()?;
                     continue;
                 }
-                opcode::SLOT_IMPORT if self.is_valkey => return Err(DecodeError::Invalid(SLOT_IMPORT)),
+                opcode::SLOT_IMPORT if self.is_valkey => return Err(DecodeError::Invalid(SLOT_IMPORT).into()),
                 opcode::KEY_METADATA => {
                     unsupported::skip_key_metadata(input)?;
                     continue;
@@ -241,30 +309,37 @@ impl RdbReader {
                     self.database = database.map_err(|_| DecodeError::Invalid("database"))?;
                     return Ok(None);
                 }
-                opcode::RESIZE_DB => return number(input).and_then(|_| number(input)).map(|_| None),
-                opcode::SLOT_INFO => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
+                opcode::RESIZE_DB => return skip_value::numbers(input, 2).map(|()| None),
+                opcode::SLOT_INFO => return skip_value::numbers(input, 3).map(|()| None),
                 opcode::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
                 opcode::FUNCTION => {
-                    return string(input, &mut DecodeBudget::new(0, 0))
-                        .map(|code| Some(RdbItem::Library(code)));
+                    let code = name_or_code(input)?;
+                    return match self.oversized {
+                        Some(string) => Err(DecodeError::TooLarge(string.bytes_max).into()),
+                        None => Ok(Some(RdbItem::Library(code))),
+                    };
                 }
                 opcode::MODULE_AUX => {
                     return unsupported::skip_module(input).map(|name| Some(RdbItem::ModuleData(name)));
                 }
-                opcode::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
+                opcode::END => return Ok(self.verify_checksum(input).map(|()| Some(RdbItem::End))?),
                 value_type => value_type,
             };
 
-            // A budget of zero still allows one string of the largest size.
-            let key = string(input, &mut DecodeBudget::new(0, 0))?;
+            let key = name_or_code(input)?;
             let database = self.database;
             if let Some(type_name) = unsupported::skip_value(value_type, input)? {
                 return Ok(Some(RdbItem::Unsupported { database, key, type_name }));
             }
 
             let mut after = input.clone();
-            skip_value::value(value_type, self.is_valkey, &mut after)?;
+            let string_bytes_max = self.value_bytes_max.unwrap_or(VALUE_BYTES_CEILING);
+            skip_value::value(value_type, self.is_valkey, string_bytes_max, &mut after)?;
             let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);
+            if let Some(string) = self.oversized {
+                return Ok(Some(RdbItem::Oversized { database, key, string }));
+            }
+
             let value = RdbValue::read(value_type, self.is_valkey, &mut encoded, IMPORT_EXPANSION_MAX);
             return Ok(Some(match value {
                 Ok(value) => RdbItem::Key(Box::new(RdbKey {
@@ -287,6 +362,14 @@ impl RdbReader {
         let written = input.u64()?;
         if written == 0 || written == sum { Ok(()) } else { Err(DecodeError::Invalid(CHECKSUM)) }
     }
+}
+
+/// Reads the name of a key, or the code of a library.
+fn name_or_code(input: &mut Decoder) -> Skipped<Bytes> {
+    skip_string(&mut input.clone())?;
+
+    // A budget of zero still allows one string of the largest size.
+    Ok(string(input, &mut DecodeBudget::new(0, 0))?)
 }
 
 /// The reasons in `DecodeError::Invalid` that `next_item` converts into errors of their own.

@@ -19,13 +19,14 @@ use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::time::UnixTime;
-use strings::{put_length, put_string, string};
+use strings::{SkipError, put_length, put_string, string};
 use thiserror::Error;
 
 use crate::collection::Collection;
 
 pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
 pub use functions::{dump_libraries, load_libraries};
+pub use strings::OversizedString;
 pub use writer::{FieldTtlUnsupported, RdbFormat, RdbWriter};
 
 /// An RDB value, without its key and TTL. Field expiry times are in Unix milliseconds.
@@ -255,10 +256,10 @@ fn open_payload(dump: &Bytes) -> Result<OpenPayload, DumpError> {
     let is_valkey = dump[input.remaining()..].starts_with(&VALKEY_VERSION.to_le_bytes());
     let mut value_type = input.u8()?;
     if value_type == file::opcode::KEY_METADATA && !is_valkey {
-        unsupported::skip_key_metadata(&mut input)?;
+        unsupported::skip_key_metadata(&mut input).map_err(SkipError::into_decode_error)?;
         value_type = input.u8()?;
     }
-    match unsupported::skip_value(value_type, &mut input)? {
+    match unsupported::skip_value(value_type, &mut input).map_err(SkipError::into_decode_error)? {
         Some(type_name) => Err(DumpError::Unsupported(type_name)),
         None => Ok(OpenPayload { value_type, is_valkey, input }),
     }

@@ -1,27 +1,33 @@
 //! Finds the end of a value in an RDB file without decoding it. This lets the reader continue after an
 //! invalid or oversized value, and decode each value only once, when all its bytes have arrived.
 
-use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::Decoder;
 
-use super::strings::{count, number, skip_string};
+use super::collections::PLAIN_NODE;
+use super::strings::{Skipped, count, number, skip_bytes, skip_packed, skip_string, skip_string_within};
 use super::{field_ttl, value_type};
 use crate::collection::stream::ID_BYTES;
 
-type Skipped = Result<(), DecodeError>;
-
-pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
+/// Skips a value. `string_bytes_max` applies if it is a string.
+pub(super) fn value(
+    value_type: u8,
+    is_valkey: bool,
+    string_bytes_max: usize,
+    input: &mut Decoder,
+) -> Skipped {
     match value_type {
-        value_type::STRING
-        | value_type::HASH_ZIPMAP
+        value_type::STRING => skip_string_within(input, string_bytes_max),
+        value_type::HASH_ZIPMAP
         | value_type::HASH_ZIPLIST
         | value_type::HASH_LISTPACK
         | value_type::LIST_ZIPLIST
         | value_type::SET_INTSET
         | value_type::SET_LISTPACK
         | value_type::SORTED_SET_ZIPLIST
-        | value_type::SORTED_SET_LISTPACK => skip_string(input),
+        | value_type::SORTED_SET_LISTPACK => skip_packed(input),
 
-        value_type::LIST | value_type::SET | value_type::LIST_OF_ZIPLISTS => each(input, skip_string),
+        value_type::LIST | value_type::SET => each(input, skip_string),
+        value_type::LIST_OF_ZIPLISTS => each(input, skip_packed),
         value_type::HASH => each(input, pair),
         value_type::SORTED_SET => each(input, |input| {
             skip_string(input)?;
@@ -31,12 +37,16 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
             skip_string(input)?;
             // A score's length byte of 253, 254 or 255 means NaN or an infinity, and no text follows.
             let len = input.u8()?;
-            input.take(if len < 253 { len.into() } else { 0 }).map(drop)
+            skip_bytes(input, if len < 253 { len.into() } else { 0 })
         }),
-        value_type::LIST_OF_LISTPACKS => each(input, |input| {
-            number(input)?;
-            skip_string(input)
-        }),
+        value_type::LIST_OF_LISTPACKS => {
+            each(
+                input,
+                |input| {
+                    if number(input)? == PLAIN_NODE { skip_string(input) } else { skip_packed(input) }
+                },
+            )
+        }
 
         _ if value_type::is_stream(value_type) => stream(value_type, input),
         field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
@@ -52,10 +62,10 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
         }
         field_ttl::HASH_LISTPACK => {
             time_or_score(input)?;
-            skip_string(input)
+            skip_packed(input)
         }
 
-        value => Err(value_type::unknown(value)),
+        value => Err(value_type::unknown(value).into()),
     }
 }
 
@@ -67,7 +77,10 @@ fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
     let (stream_counters, group_counters) = if value_type == value_type::STREAM { (3, 2) } else { (8, 3) };
 
     // The entries: pairs of a first ID and a listpack.
-    each(input, pair)?;
+    each(input, |input| {
+        skip_string(input)?;
+        skip_packed(input)
+    })?;
     numbers(input, stream_counters)?;
 
     // The consumer groups: name, counters, pending entries (ID, delivery time and count), and consumers
@@ -94,7 +107,7 @@ fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
 }
 
 fn stream_ids(input: &mut Decoder) -> Skipped {
-    each(input, |input| input.take(ID_BYTES).map(drop))
+    each(input, |input| skip_bytes(input, ID_BYTES))
 }
 
 /// Skips the state with which `XADD IDMP` detects duplicates: two settings, the recent IDs of each producer,
@@ -120,10 +133,10 @@ fn pair(input: &mut Decoder) -> Skipped {
     skip_string(input)
 }
 
-fn numbers(input: &mut Decoder, count: usize) -> Skipped {
-    (0..count).try_for_each(|_| number(input).map(drop))
+pub(super) fn numbers(input: &mut Decoder, count: usize) -> Skipped {
+    Ok((0..count).try_for_each(|_| number(input).map(drop))?)
 }
 
 fn time_or_score(input: &mut Decoder) -> Skipped {
-    input.u64().map(drop)
+    skip_bytes(input, size_of::<u64>())
 }

@@ -11,7 +11,7 @@ use quorate_primitives::integer::parse_integer;
 use quorate_primitives::time::UnixTime;
 
 use super::listpack::{PackedElements, PackedEncoding};
-use super::strings::{count, number, put_length, put_string, string};
+use super::strings::{SkipError, count, number, put_length, put_string, string};
 use super::{DecodeBudget, skip_value, value_type};
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::group_tables::{
@@ -56,7 +56,7 @@ pub(super) fn read(
         read_group(&mut stream.groups, value_type, input, budget)?;
     }
     if value_type >= value_type::STREAM_4 {
-        skip_value::stream_producers(input)?;
+        skip_value::stream_producers(input).map_err(SkipError::into_decode_error)?;
     }
     Ok(stream)
 }

@@ -2,8 +2,55 @@
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::DecodeBudget;
+
+/// The reason why the end of an item was not found.
+#[derive(Debug)]
+pub(super) enum SkipError {
+    Decode(DecodeError),
+    /// A string exceeds its limit. The input is left after its length prefix.
+    Oversized(OversizedPrefix),
+}
+
+/// The length prefix of a string that exceeds its limit.
+#[derive(Debug)]
+pub(super) struct OversizedPrefix {
+    pub(super) string: OversizedString,
+    /// The bytes of the input from the start of the prefix on.
+    pub(super) remaining_bytes: usize,
+    /// The bytes of the prefix and of the data, which may be compressed.
+    pub(super) encoded_bytes: u64,
+}
+
+/// A string that is too long to be stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a string has {bytes} bytes, the limit is {bytes_max}; split it into smaller ones")]
+pub struct OversizedString {
+    /// Its length without compression.
+    pub bytes: u64,
+    /// The limit that applies to it.
+    pub bytes_max: usize,
+}
+
+impl From<DecodeError> for SkipError {
+    fn from(error: DecodeError) -> Self {
+        Self::Decode(error)
+    }
+}
+
+impl SkipError {
+    /// Returns the error for input that is in memory as a whole.
+    pub(super) fn into_decode_error(self) -> DecodeError {
+        match self {
+            Self::Decode(error) => error,
+            Self::Oversized(prefix) => DecodeError::TooLarge(prefix.string.bytes_max),
+        }
+    }
+}
+
+pub(super) type Skipped<T = ()> = Result<T, SkipError>;
 
 /// A decoded length prefix.
 enum Length {
@@ -47,16 +94,38 @@ pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
     if count > have { Err(DecodeError::UnexpectedEnd { need: count, have }) } else { Ok(count) }
 }
 
-pub(super) fn skip_string(input: &mut Decoder) -> Result<(), DecodeError> {
-    let len = match length(input)? {
-        Length::Plain(len) => usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?,
-        Length::Special(size @ 0..=2) => 1 << size,
-        Length::Special(3) => (count(input)?, number(input)?).0,
+/// Skips a key, or one element of a collection.
+pub(super) fn skip_string(input: &mut Decoder) -> Skipped {
+    skip_string_within(input, VALUE_BYTES_CEILING)
+}
+
+/// Skips a string in which many elements are packed. Like a collection, it may have any size.
+pub(super) fn skip_packed(input: &mut Decoder) -> Skipped {
+    skip_string_within(input, usize::MAX)
+}
+
+pub(super) fn skip_string_within(input: &mut Decoder, bytes_max: usize) -> Skipped {
+    let remaining_bytes = input.remaining();
+    let (stored_bytes, bytes) = match length(input)? {
+        Length::Plain(len) => (len, len),
+        Length::Special(size @ 0..=2) => (1 << size, 0),
+        Length::Special(3) => (number(input)?, number(input)?),
         Length::Special(other) => {
-            return Err(DecodeError::Unknown { what: "string encoding", value: other.into() });
+            return Err(DecodeError::Unknown { what: "string encoding", value: other.into() }.into());
         }
     };
-    input.take(len).map(drop)
+
+    let bytes = bytes.max(stored_bytes);
+    if bytes > bytes_max as u64 {
+        let encoded_bytes = stored_bytes.saturating_add((remaining_bytes - input.remaining()) as u64);
+        let string = OversizedString { bytes, bytes_max };
+        return Err(SkipError::Oversized(OversizedPrefix { string, remaining_bytes, encoded_bytes }));
+    }
+    skip_bytes(input, stored_bytes as usize)
+}
+
+pub(super) fn skip_bytes(input: &mut Decoder, len: usize) -> Skipped {
+    Ok(input.take(len).map(drop)?)
 }
 
 pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {

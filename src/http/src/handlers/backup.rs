@@ -27,7 +27,9 @@ use super::mirror::NamespaceWrite;
 use crate::AppState;
 use crate::audit::RequestAudit;
 use crate::extract::{AdminRequest, DataRequest, JsonBody, NamespacePath, OptionalJsonBody, RequestBody};
-use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
+use crate::limits::{
+    IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX, IMPORT_KEYS_MAX, JSON_ELEMENTS_MAX,
+};
 use crate::middleware::revocation::revocable_body;
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
@@ -81,7 +83,8 @@ async fn backup(
     State(app): State<AppState>,
     DataRequest { caller, deadline, .. }: DataRequest,
     audit: RequestAudit,
-    OptionalJsonBody(since): OptionalJsonBody<BackupHead>,
+    // A head lists every namespace and range of slots, and takes little more memory than its text.
+    OptionalJsonBody(since): OptionalJsonBody<BackupHead, JSON_ELEMENTS_MAX>,
 ) -> ApiResult {
     audit.name("keys", if since.is_some() { "changed" } else { "all" });
     let backup = app.node.backups().start(since, deadline).await?;
@@ -168,7 +171,14 @@ async fn import(
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
-    let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
+    let input = Decoder::new(body);
+    let count = input.clone().count().map_err(invalid_import)?;
+    if count > IMPORT_KEYS_MAX {
+        let detail =
+            format!("the import request has {count} keys, and the limit is {IMPORT_KEYS_MAX}; split it");
+        return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
+    }
+    let keys = read_keys(input).map_err(invalid_import)?;
 
     // The command line sends an import without keys to learn the size limit, also in a dry run.
     if keys.is_empty() {
@@ -235,7 +245,7 @@ async fn import_functions(
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
     let replies = admin.with_deadline(async { Ok(redis.run_json(commands).await) }).await?;
-    match replies.iter().find_map(|reply| reply.get("error")?.as_str()) {
+    match replies.iter().find_map(|reply| reply.as_ref().err()) {
         None => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(reply) => Err(redis.error_of(reply).unwrap_or_else(|| function_error(reply)).into()),
     }

@@ -36,7 +36,6 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
 use crate::json_object::field;
 use crate::key_request::resolve_key;
-use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth::{self, explain_refusal};
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
@@ -53,7 +52,7 @@ const NAMESPACE_DEFAULT: &str = "default";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BatchBody<'a> {
-    #[serde(borrow)]
+    #[serde(borrow, deserialize_with = "request_body::operations")]
     operations: Vec<&'a RawValue>,
 }
 
@@ -221,12 +220,7 @@ async fn batch(
 
 /// Returns the unparsed operations of a request body.
 pub(super) fn operations_of(text: &[u8]) -> Result<Vec<&RawValue>> {
-    let BatchBody { operations } = request_body::object(text)?;
-    if operations.len() > BATCH_OPERATIONS_MAX {
-        let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
-        return Err(Error::not_applied(ErrorKind::TooLarge, detail));
-    }
-    Ok(operations)
+    request_body::object(text).map(|BatchBody { operations }| operations)
 }
 
 /// Builds the response. It is marked as stored (`X-Quorate-Stored`) if the batch has writes, and the

@@ -5,20 +5,21 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_node::JsonCommands;
+use quorate_node::{JsonCommands, JsonReply};
 use quorate_primitives::blocking;
-use quorate_primitives::limits::HEAVY_STRING_BYTES;
+use quorate_primitives::limits::{COMMAND_ARGUMENTS_MAX, HEAVY_STRING_BYTES};
+use quorate_runtime::client_memory::{MemoryCharge, current_client_buffer, wait_for_evictions};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use crate::AppState;
 use crate::extract::{DataRequest, RequestBody};
-use crate::limits::REDIS_COMMANDS_MAX;
+use crate::json_object::{field, write_object};
+use crate::limits::{REDIS_ARGUMENT_BYTES, REDIS_CHARGED_BODY_BYTES_MIN, REDIS_COMMANDS_MAX};
 use crate::problem::{ApiResult, add_headers, bad_request, describe, type_of};
-use crate::response::json_with;
+use crate::response::json_response;
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::decode_base64;
+use crate::{AppState, request_body};
 
 /// The request header that selects base64 for the strings in replies.
 const ENCODING: &str = "upstash-encoding";
@@ -73,7 +74,13 @@ async fn execute(
     body: RequestBody,
 ) -> ApiResult {
     let text = body.json_text(app.value_body_bytes_max()).await?;
-    let commands = if mode == Mode::Single { vec![parse_command(&text)?] } else { parse_commands(&text)? };
+    let _charge = if text.len() < REDIS_CHARGED_BODY_BYTES_MIN {
+        None
+    } else {
+        Box::pin(charge_arguments(&app, mode, &text)).await?
+    };
+    let commands =
+        if mode == Mode::Single { vec![parse_command(&text, &text)?] } else { parse_commands(&text)? };
 
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
@@ -83,12 +90,12 @@ async fn execute(
 
     // Commands that need a lasting connection are refused, because they would have no effect here.
     if let Some(refusal) = redis.refusal(&commands) {
-        return respond(json!({ "error": refusal }), None).await;
+        return respond(Mode::Single, vec![(Err(refusal), None)]).await;
     }
 
     let replies = redis.run_json(commands);
     // Without `?timeout=`, each command has the timeout that it has on the Redis port.
-    let mut replies = match request.query.wait("timeout")? {
+    let replies = match request.query.wait("timeout")? {
         None => replies.await,
         Some(timeout) => tokio::time::timeout(timeout, replies).await.map_err(|_| {
             let detail =
@@ -97,41 +104,62 @@ async fn execute(
         })?,
     };
 
-    // `cause` is used below only if there is a single reply.
-    let mut cause = None;
-    for reply in &mut replies {
-        cause = reply["error"].as_str().and_then(|text| redis.error_of(text));
-        if let Some(cause) = &cause {
-            reply["type"] = type_of(cause.kind).into();
-        }
-    }
-
-    let is_aborted = is_transaction && replies.len() == 1 && replies[0].get("error").is_some();
-    if mode == Mode::Single || is_aborted {
-        return respond(replies.pop().unwrap_or_default(), cause).await;
-    }
-    respond(Value::Array(replies), None).await
+    let is_aborted = is_transaction && matches!(replies[..], [Err(_)]);
+    let with_cause = |reply: JsonReply| {
+        let cause = reply.as_ref().err().and_then(|text| redis.error_of(text));
+        (reply, cause)
+    };
+    respond(if is_aborted { Mode::Single } else { mode }, replies.into_iter().map(with_cause).collect()).await
 }
 
-fn parse_commands(text: &[u8]) -> Result<Vec<Vec<Bytes>>> {
-    let commands: Vec<&RawValue> = serde_json::from_slice(text).map_err(|error| {
-        bad_request(format!("expected a JSON array of commands: {:.200}", error.to_string()))
-    })?;
-    if commands.len() > REDIS_COMMANDS_MAX {
-        return Err(bad_request(format!("too many commands: the limit is {REDIS_COMMANDS_MAX}")));
+/// Charges the memory of the decoded arguments to the client, before they are decoded.
+async fn charge_arguments(app: &AppState, mode: Mode, text: &[u8]) -> Result<Option<MemoryCharge>> {
+    let mut arguments = request_body::count_elements(text);
+    if mode == Mode::Single {
+        arguments = arguments.min(COMMAND_ARGUMENTS_MAX);
     }
-    commands.iter().map(|command| parse_command(command.get().as_bytes())).collect()
+
+    let bytes = arguments * REDIS_ARGUMENT_BYTES;
+    let limit = app.node.client_memory().limit();
+    let too_large = || {
+        let detail = format!(
+            "decoding the arguments needs {bytes} bytes beside the body, and the buffers of all clients are limited \
+             to {limit} (--client-memory-max); send fewer arguments at once"
+        );
+        Error::not_applied(ErrorKind::TooLarge, detail)
+    };
+    if text.len() + bytes > limit {
+        return Err(too_large());
+    }
+
+    // An application that embeds the node has no account.
+    let Some(mut charge) = current_client_buffer() else { return Ok(None) };
+    charge.set(bytes);
+    wait_for_evictions().await;
+    if charge.is_evicted() { Err(too_large()) } else { Ok(Some(charge)) }
 }
 
-fn parse_command(text: &[u8]) -> Result<Vec<Bytes>> {
+fn parse_commands(body: &Bytes) -> Result<Vec<Vec<Bytes>>> {
+    let commands: Vec<&RawValue> = request_body::list(body, REDIS_COMMANDS_MAX, "commands")
+        .map_err(|error| bad_request(error.detail))?;
+    commands.iter().map(|command| parse_command(body, command.get().as_bytes())).collect()
+}
+
+/// Parses the command in `text`, which is a part of `body`.
+fn parse_command(body: &Bytes, text: &[u8]) -> Result<Vec<Bytes>> {
     const EXPECTED: &str = r#"a command must be a non-empty JSON array, such as ["GET","key"]"#;
-    match serde_json::from_slice::<Vec<&RawValue>>(text) {
-        Ok(arguments) if !arguments.is_empty() => {
-            arguments.iter().map(|json| parse_argument(json.get())).collect()
-        }
-        Err(error) if !error.is_data() => Err(bad_request(format!("bad JSON: {error}; {EXPECTED}"))),
-        _ => Err(bad_request(EXPECTED)),
+    let arguments: Vec<&RawValue> = match request_body::list(text, COMMAND_ARGUMENTS_MAX, "arguments") {
+        Ok(arguments) if !arguments.is_empty() => arguments,
+        Ok(_) => return Err(bad_request(EXPECTED)),
+        Err(error) if error.kind == ErrorKind::TooLarge => return Err(error),
+        Err(error) => return Err(bad_request(format!("{}; {EXPECTED}", error.detail))),
+    };
+
+    let mut command = Vec::with_capacity(arguments.len());
+    for json in arguments {
+        command.push(parse_argument(body, json.get())?);
     }
+    Ok(command)
 }
 
 /// Binary data, in the same form as in replies.
@@ -142,9 +170,11 @@ struct Binary {
 }
 
 /// Returns the bytes of an argument. A number is passed on as it was written, because a float would round it.
-fn parse_argument(json: &str) -> Result<Bytes> {
+/// An argument that needs no decoding shares the buffer of the `body`, as it does on the Redis port.
+fn parse_argument(body: &Bytes, json: &str) -> Result<Bytes> {
     match json.as_bytes().first() {
-        Some(b'-' | b'0'..=b'9' | b't' | b'f') => Ok(Bytes::copy_from_slice(json.as_bytes())),
+        Some(b'-' | b'0'..=b'9' | b't' | b'f') => Ok(body.slice_ref(json.as_bytes())),
+        Some(b'"') if !json.contains('\\') => Ok(body.slice_ref(&json.as_bytes()[1..json.len() - 1])),
         Some(b'"') => serde_json::from_str::<String>(json)
             .map(Bytes::from)
             .map_err(|error| bad_request(format!("an argument is not a valid Unicode string: {error}"))),
@@ -157,30 +187,50 @@ fn parse_argument(json: &str) -> Result<Bytes> {
     }
 }
 
-/// Subtracts the approximate size of `value` from `budget` bytes. Returns the remainder, or `None` as soon
-/// as the budget is exceeded, so that a large reply need not be traversed completely.
-fn charge(budget: usize, value: &Value) -> Option<usize> {
-    let budget = budget.checked_sub(size_of::<Value>())?;
-    match value {
-        Value::String(text) => budget.checked_sub(text.len()),
-        Value::Array(values) => values.iter().try_fold(budget, charge),
-        Value::Object(fields) => fields.values().try_fold(budget, charge),
-        Value::Null | Value::Bool(_) | Value::Number(_) => Some(budget),
-    }
-}
+/// A reply, and the failure of the cluster that it reports, if any.
+type ReplyWithCause = (JsonReply, Option<Error>);
 
-/// Builds the response for a reply. If the reply reports a failure of the cluster, `cause` is that error,
-/// and determines the status and headers.
-async fn respond(reply: Value, cause: Option<Error>) -> ApiResult {
+/// Builds the response. The error of a single command determines its status and headers.
+async fn respond(mode: Mode, replies: Vec<ReplyWithCause>) -> ApiResult {
     let mut headers = HeaderMap::new();
-    let status = match cause {
-        Some(cause) => {
-            add_headers(&mut headers, &cause);
+    let status = match (mode, &replies[..]) {
+        (Mode::Single, [(_, Some(cause))]) => {
+            add_headers(&mut headers, cause);
             describe(cause.kind).0
         }
-        None if reply.get("error").is_some() => StatusCode::BAD_REQUEST,
-        None => StatusCode::OK,
+        (Mode::Single, [(Err(_), None)]) => StatusCode::BAD_REQUEST,
+        _ => StatusCode::OK,
     };
-    let is_heavy = charge(HEAVY_STRING_BYTES, &reply).is_none();
-    blocking::compute_if(is_heavy, move || json_with(status, headers, &reply)).await
+
+    let bytes: usize = replies.iter().flat_map(|(reply, _)| reply).map(Vec::len).sum();
+    let text =
+        blocking::compute_if(bytes > HEAVY_STRING_BYTES, move || body_text(mode, replies, bytes)).await;
+    Ok(json_response(status, headers, text.map_err(Error::internal)?))
+}
+
+fn body_text(mode: Mode, replies: Vec<ReplyWithCause>, result_bytes: usize) -> serde_json::Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(result_bytes + (replies.len() + 1) * r#"{"result":},"#.len());
+    if mode != Mode::Single {
+        text.push(b'[');
+    }
+
+    for (index, (reply, cause)) in replies.into_iter().enumerate() {
+        if index > 0 {
+            text.push(b',');
+        }
+        write_object(&mut text, |object| {
+            match &reply {
+                Ok(json) => object.json(field!("result"), json),
+                Err(error) => object.value(field!("error"), error),
+            }
+            if let Some(cause) = cause {
+                object.value(field!("type"), &type_of(cause.kind));
+            }
+        })?;
+    }
+
+    if mode != Mode::Single {
+        text.push(b']');
+    }
+    Ok(text)
 }

@@ -22,7 +22,6 @@ use super::batch::{self, BatchOperation};
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
 use crate::json_object::field;
-use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
@@ -36,11 +35,11 @@ use crate::{AppState, fence, idempotency, request_body, response};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TxnRequest<'a> {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "request_body::operations")]
     compare: Vec<Comparison>,
-    #[serde(default, borrow)]
+    #[serde(default, borrow, deserialize_with = "request_body::operations")]
     then: Vec<&'a RawValue>,
-    #[serde(default, borrow, rename = "else")]
+    #[serde(default, borrow, rename = "else", deserialize_with = "request_body::operations")]
     otherwise: Vec<&'a RawValue>,
 }
 
@@ -96,8 +95,8 @@ async fn txn(
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
     let compared: Vec<_> = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
-    let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
-    let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
+    let then = operations(&app, &caller, &query, &txn.then)?;
+    let otherwise = operations(&app, &caller, &query, &txn.otherwise)?;
 
     let commands =
         |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
@@ -153,21 +152,13 @@ fn fence_of(
     Ok(fence)
 }
 
-/// Parses the operations of one branch. `compared` is the number of comparisons, which has the same limit.
+/// Parses the operations of one branch.
 fn operations(
     app: &AppState,
     caller: &Caller,
     query: &Query,
     texts: &[&RawValue],
-    compared: usize,
 ) -> Result<Vec<(NamespacedKey, Command)>> {
-    if texts.len().max(compared) > BATCH_OPERATIONS_MAX {
-        let detail = format!(
-            "transaction too large: the limit is {BATCH_OPERATIONS_MAX} comparisons and \
-             {BATCH_OPERATIONS_MAX} operations per branch"
-        );
-        return Err(Error::not_applied(ErrorKind::TooLarge, detail));
-    }
     let parse = |text: &&RawValue| match batch::parse(app, caller, query, text)? {
         BatchOperation::Read(target, read) => Ok((target, Command::Get(Get::full(read.key)))),
         BatchOperation::Write(target, command) => Ok((target, command)),

@@ -3,7 +3,6 @@
 //! traces and metrics. The submodules contain the checks and limits that apply before a handler runs.
 
 pub(crate) mod auth;
-pub(crate) mod body_queue;
 pub(crate) mod client_memory;
 pub(crate) mod cluster_id;
 pub(crate) mod csrf;

@@ -315,12 +315,8 @@ pub(crate) fn is_heavy<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> bool
     entries.into_iter().map(Entry::work_bytes).sum::<usize>() > HEAVY_READ_BYTES
 }
 
-pub(crate) fn json_with<T: Serialize>(status: StatusCode, headers: HeaderMap, body: &T) -> ApiResult {
-    Ok(json_response(status, headers, json_text(body)?))
-}
-
 pub(crate) fn json<T: Serialize>(body: &T) -> ApiResult {
-    json_with(StatusCode::OK, HeaderMap::new(), body)
+    Ok(json_response(StatusCode::OK, HeaderMap::new(), json_text(body)?))
 }
 
 /// Builds a response with the status 200 from the fields that `fill` adds.
@@ -345,7 +341,7 @@ fn not_serialised(error: &serde_json::Error) -> Error {
     Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
 }
 
-fn json_response(status: StatusCode, mut headers: HeaderMap, mut text: Vec<u8>) -> Response {
+pub(crate) fn json_response(status: StatusCode, mut headers: HeaderMap, mut text: Vec<u8>) -> Response {
     // Without a final newline, a shell prints its prompt on the same line as the output of curl.
     text.push(b'\n');
     headers.insert(header::CONTENT_TYPE, JSON);

@@ -37,8 +37,8 @@ use tokio::time::Instant;
 
 use crate::errors::{invalid_value, partly_applied};
 use crate::limits::{
-    GROUP_TIME_READ_TIMEOUT, MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL,
-    MIRROR_TRIES_MAX,
+    GROUP_TIME_READ_TIMEOUT, MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_STATES_MAX,
+    MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
 };
 use crate::{Node, Read, ReadOk};
 
@@ -602,6 +602,9 @@ fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, Decode
         return Err(DecodeError::Invalid("form"));
     }
     while input.remaining() > 0 {
+        if states.len() == MIRROR_STATES_MAX {
+            return Err(DecodeError::Invalid("number of states"));
+        }
         let key = input.bytes()?;
         let is_absent = input.bool()?;
         let gone = input.varint()?;

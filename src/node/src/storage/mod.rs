@@ -352,6 +352,13 @@ impl Storage {
         }
     }
 
+    /// Returns the part of the planned heap that is unused at the moment, in bytes.
+    pub fn free_heap_bytes(&self) -> u64 {
+        // With another allocator, only the size of the data is known.
+        let used = quorate_alloc::allocated_bytes().max(self.memory_bytes());
+        self.replicas.deps().plan.heap_bytes_max.saturating_sub(used)
+    }
+
     /// Returns whether this node's disk is too full for client writes.
     pub fn is_disk_full(&self) -> bool {
         self.disk.state().full.is_some()

@@ -3,7 +3,7 @@
 /// Largest table that `LCS` makes, in cells of 4 bytes. Filling it takes about 10 ms.
 pub const LCS_CELLS_MAX: usize = 4 << 20;
 /// Maximum number of arguments of one command of the Redis protocol.
-pub const RESP_ARGUMENTS_MAX: usize = 1 << 20;
+pub const RESP_ARGUMENTS_MAX: usize = quorate_primitives::limits::COMMAND_ARGUMENTS_MAX;
 /// Longest line of the Redis protocol: an inline command, or a length, in bytes.
 pub const RESP_LINE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of arguments in a command from an unauthenticated client.

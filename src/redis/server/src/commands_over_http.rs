@@ -5,6 +5,7 @@
 //! JSON. Each request runs in its own temporary session, so commands that need a lasting connection are
 //! refused.
 
+use core::fmt::NumBuffer;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -18,15 +19,15 @@ use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
+use quorate_node::{JsonCommands, JsonReply, KeyEventBatch, RedisCommands};
 use quorate_primitives::blocking;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_telemetry::trace;
-use serde_json::{Value as Json, json};
 
 use crate::connection::Registration;
-use crate::limits::RESP_OUTPUT_BYTES_MAX;
+use crate::execution_memory::Section;
+use crate::limits::{RESP_OUTPUT_BYTES_MAX, UNRESERVED_ARGUMENTS_MAX};
 use crate::server::{pubsub, sentinel, transaction_rejection};
 use crate::session::{ListenerKind, Session};
 use crate::{Resp, RespShared, audit, command_table, executor, scripting};
@@ -36,7 +37,7 @@ const EVICTED: &str =
     "The replies were dropped because client buffers exceed --client-memory-max; request less data";
 
 impl RedisCommands for Resp {
-    fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
+    fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<JsonReply>> {
         Box::pin(execute_json(self.shared.clone(), commands))
     }
 
@@ -164,11 +165,11 @@ fn only_configures_session(name: &str, arguments: &[Bytes]) -> bool {
     }
 }
 
-async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
+async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<JsonReply> {
     let JsonCommands { caller, mut commands, is_transaction, base64 } = request;
     if let Some(Value::Error(error)) = commands.iter().find_map(rejection) {
         audit_refusal(&shared, &caller, &commands);
-        return vec![json!({ "error": error })];
+        return vec![Err(error)];
     }
     let count = commands.len();
 
@@ -181,22 +182,22 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
         commands.push(command("EXEC"));
     }
     let Some(out) = execute(shared, caller, &commands).await else {
-        return vec![json!({ "error": format!("{code} {EVICTED}") }); if is_transaction { 1 } else { count }];
+        return vec![Err(format!("{code} {EVICTED}")); if is_transaction { 1 } else { count }];
     };
     let is_heavy = out.len() > HEAVY_READ_BYTES;
     blocking::compute_if(is_heavy, move || to_json(&out, count, is_transaction, base64)).await
 }
 
 /// Converts the encoded replies to `count` commands.
-fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> Vec<Json> {
+fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> Vec<JsonReply> {
     let mut reader = ReplyReader { remaining: replies, base64 };
     if !is_transaction {
         return (0..count).map(|_| reader.result()).collect();
     }
     // The first rejected command's error is more informative than the resulting error of `EXEC`.
     // The range is inclusive, because the reply to `MULTI` precedes those of the queued commands.
-    let queued: Vec<Json> = (0..=count).map(|_| reader.result()).collect();
-    let error = queued.into_iter().find(|reply| reply.get("error").is_some());
+    let queued: Vec<JsonReply> = (0..=count).map(|_| reader.result()).collect();
+    let error = queued.into_iter().find(Result::is_err);
     error.map_or_else(|| reader.results(), |error| vec![error])
 }
 
@@ -226,10 +227,28 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     session.sign_in(caller);
     let mut out = BytesMut::new();
     let mut at = 0;
+    let has_many_arguments = commands.iter().map(Vec::len).sum::<usize>() > UNRESERVED_ARGUMENTS_MAX;
+    let mut section = Section::default();
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
+        let reserved = if has_many_arguments {
+            Box::pin(section.reserve(&shared, &mut session, commands, at, &mut out)).await
+        } else {
+            Some(commands)
+        };
+        let Some(reserved) = reserved else {
+            at += 1;
+            // The later commands depend on the refused one, as on a `MULTI` or a `SELECT`.
+            if session.closing {
+                break;
+            }
+            continue;
+        };
+
         // A run is as many of the next commands as the executor can submit as one request.
-        let run = executor::execute_run(&shared, &mut session, commands, at, &mut out);
+        let run = executor::execute_run(&shared, &mut session, reserved, at, &mut out);
         at = trace::scope(trace::Protocol::Resp, Box::pin(run)).await;
+        section.release();
+        session.charge_state();
         if session.client.account.is_evicted() {
             return None;
         }
@@ -249,19 +268,22 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
             None => {}
         }
     }
+
     for _ in at..commands.len() {
-        session.write_reply(
-            &Value::err(format_args!(
-                "not executed: the replies to the preceding commands reached the limit of \
-                 {RESP_OUTPUT_BYTES_MAX} bytes; send this command in another request"
-            )),
-            &mut out,
-        );
+        let reason = if session.closing {
+            "a preceding command was refused".to_owned()
+        } else {
+            format!(
+                "the replies to the preceding commands reached the limit of {RESP_OUTPUT_BYTES_MAX} bytes"
+            )
+        };
+        let reply = Value::err(format_args!("not executed: {reason}; send this command in another request"));
+        session.write_reply(&reply, &mut out);
     }
     Some(out)
 }
 
-/// Parses RESP2 replies into JSON.
+/// Converts RESP2 replies to JSON text. A tree of JSON values would need up to a hundred times their memory.
 struct ReplyReader<'a> {
     remaining: &'a [u8],
     /// Whether the client has asked for strings in base64. Errors and the status `OK` stay plain text.
@@ -269,17 +291,17 @@ struct ReplyReader<'a> {
 }
 
 impl<'a> ReplyReader<'a> {
-    /// Returns the next reply as an object with either `result` or `error`.
-    fn result(&mut self) -> Json {
+    fn result(&mut self) -> JsonReply {
         if self.remaining.first() == Some(&b'-') {
-            json!({ "error": self.next() })
-        } else {
-            json!({ "result": self.next() })
+            return Err(String::from_utf8_lossy(&self.line()[1..]).into_owned());
         }
+        let mut json = Vec::new();
+        self.write_next(&mut json);
+        Ok(json)
     }
 
     /// Returns the individual replies within an `EXEC` reply, or its single error.
-    fn results(&mut self) -> Vec<Json> {
+    fn results(&mut self) -> Vec<JsonReply> {
         if self.remaining.first() != Some(&b'*') {
             return vec![self.result()];
         }
@@ -287,22 +309,29 @@ impl<'a> ReplyReader<'a> {
         (0..count.unwrap_or(0)).map(|_| self.result()).collect()
     }
 
-    fn next(&mut self) -> Json {
-        let line = self.line();
-        let Some((kind, line)) = line.split_first() else { return Json::Null };
+    fn write_next(&mut self, json: &mut Vec<u8>) {
+        let Some((kind, line)) = self.line().split_first() else { return json.extend_from_slice(b"null") };
         let text = String::from_utf8_lossy(line);
-        let number = || text.parse::<i64>().unwrap_or(-1);
-        match (kind, number()) {
-            (b':', _) => json!(number()),
+        match (kind, text.parse::<i64>().unwrap_or(-1)) {
+            (b':', number) => json.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes()),
             (b'$', len @ 0..) => {
                 let (bytes, rest) = self.remaining.split_at((len as usize).min(self.remaining.len()));
                 self.remaining = rest.get(2..).unwrap_or_default();
-                self.string(bytes)
+                self.write_bytes(bytes, json);
             }
-            (b'*', count @ 0..) => (0..count).map(|_| self.next()).collect(),
-            (b'$' | b'*', _) => Json::Null,
-            (b'+', _) if line != b"OK" => self.string(line),
-            _ => json!(text),
+            (b'*', count @ 0..) => {
+                json.push(b'[');
+                for index in 0..count {
+                    if index > 0 {
+                        json.push(b',');
+                    }
+                    self.write_next(json);
+                }
+                json.push(b']');
+            }
+            (b'$' | b'*', _) => json.extend_from_slice(b"null"),
+            (b'+', _) if line != b"OK" => self.write_bytes(line, json),
+            _ => write_string(&text, json),
         }
     }
 
@@ -314,13 +343,23 @@ impl<'a> ReplyReader<'a> {
         line
     }
 
-    fn string(&self, bytes: &[u8]) -> Json {
+    fn write_bytes(&self, bytes: &[u8], json: &mut Vec<u8>) {
         if self.base64 {
-            return json!(BASE64.encode(bytes));
+            return write_string(&BASE64.encode(bytes), json);
         }
+        if let Ok(text) = std::str::from_utf8(bytes) {
+            return write_string(text, json);
+        }
+
         // No RESP2 reply is an object, so the marker cannot be mistaken for a value.
-        std::str::from_utf8(bytes).map_or_else(|_| json!({ "value_b64": BASE64.encode(bytes) }), Json::from)
+        json.extend_from_slice(br#"{"value_b64":"#);
+        write_string(&BASE64.encode(bytes), json);
+        json.push(b'}');
     }
+}
+
+fn write_string(text: &str, json: &mut Vec<u8>) {
+    serde_json::to_writer(json, text).expect("a string is serialisable, and a vector accepts any bytes");
 }
 
 #[cfg(test)]
@@ -330,23 +369,22 @@ mod tests {
     #[test]
     fn only_binary_strings_are_marked_as_base64() {
         let mut reader = ReplyReader { remaining: b"*2\r\n$1\r\na\r\n$1\r\n\xff\r\n", base64: false };
-        assert_eq!(reader.result(), json!({ "result": ["a", { "value_b64": "/w==" }] }));
+        assert_eq!(reader.result(), Ok(br#"["a",{"value_b64":"/w=="}]"#.to_vec()));
     }
 
     #[test]
     fn replies_use_upstash_format() {
-        let read =
-            |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result().to_string();
+        let read = |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result();
         for (encoded, plain, base64) in [
-            ("+OK\r\n", r#"{"result":"OK"}"#, r#"{"result":"OK"}"#),
-            ("+PONG\r\n", r#"{"result":"PONG"}"#, r#"{"result":"UE9ORw=="}"#),
-            (":-5\r\n", r#"{"result":-5}"#, r#"{"result":-5}"#),
-            ("$2\r\nhi\r\n", r#"{"result":"hi"}"#, r#"{"result":"aGk="}"#),
-            ("$-1\r\n", r#"{"result":null}"#, r#"{"result":null}"#),
-            ("*2\r\n$0\r\n\r\n*1\r\n:1\r\n", r#"{"result":["",[1]]}"#, r#"{"result":["",[1]]}"#),
-            ("-ERR no\r\n", r#"{"error":"ERR no"}"#, r#"{"error":"ERR no"}"#),
+            ("+OK\r\n", r#""OK""#, r#""OK""#),
+            ("+PONG\r\n", r#""PONG""#, r#""UE9ORw==""#),
+            (":-5\r\n", "-5", "-5"),
+            ("$2\r\nhi\r\n", r#""hi""#, r#""aGk=""#),
+            ("$-1\r\n", "null", "null"),
+            ("*2\r\n$0\r\n\r\n*1\r\n:1\r\n", r#"["",[1]]"#, r#"["",[1]]"#),
         ] {
-            assert_eq!((read(false, encoded), read(true, encoded)), (plain.to_owned(), base64.to_owned()));
+            assert_eq!((read(false, encoded), read(true, encoded)), (Ok(plain.into()), Ok(base64.into())));
         }
+        assert_eq!(read(true, "-ERR no\r\n"), Err("ERR no".to_owned()));
     }
 }

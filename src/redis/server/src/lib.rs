@@ -28,6 +28,7 @@ mod commands_over_http;
 mod commit_order;
 mod connection;
 mod databases;
+mod execution_memory;
 mod executor;
 mod keyspace;
 mod large_reply;
@@ -104,6 +105,7 @@ struct RespShared {
     scripts: Arc<ScriptScheduler>,
     /// Limits how many reads of large collections each user has in progress.
     heavy_reads: shares::PermitShares<String>,
+    execution_memory: execution_memory::ExecutionMemory,
     /// The clients that wait in blocking commands.
     blocked: Arc<BlockedQueues>,
     /// The pops that wait for a cross-group transaction.
@@ -143,6 +145,7 @@ impl Resp {
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
             heavy_reads: shares::PermitShares::new(limits::HEAVY_READS_PER_USER_MAX),
+            execution_memory: execution_memory::ExecutionMemory::default(),
             blocked: Arc::default(),
             pops: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),

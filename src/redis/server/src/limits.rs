@@ -90,6 +90,26 @@ pub const RESP_NEW_BUFFER_BYTES: usize = 1 << 10;
 /// Planning a command with more arguments than this may be slow, so the executor first checks whether it
 /// should yield its thread.
 pub const RESP_FEW_ARGUMENTS_MAX: usize = 16;
+/// A batch reserves the memory for its execution if it has more arguments than this, in addition to
+/// [`UNRESERVED_COMMAND_ARGUMENTS_MAX`] for each command.
+pub const UNRESERVED_ARGUMENTS_MAX: usize = 256;
+/// The arguments of a command with one key and a few options, such as `SET key value EX 60`.
+pub const UNRESERVED_COMMAND_ARGUMENTS_MAX: usize = 5;
+/// A batch also reserves that memory if the connection's transaction and other state have this many bytes.
+pub const RESERVING_STATE_BYTES_MIN: usize = 16 << 10;
+/// The estimated peak memory for executing a command, without its arguments, in bytes.
+pub const EXECUTION_COMMAND_BYTES: usize = 512;
+/// The same for each key of a command.
+pub const EXECUTION_KEY_BYTES: usize = 640;
+/// The same for each argument that is not a key. Its contents are not included.
+pub const EXECUTION_ARGUMENT_BYTES: usize = 160;
+/// The most memory that several commands of a connection reserve together, in bytes.
+pub const EXECUTION_SECTION_BYTES_MAX: usize = 8 << 20;
+/// The reservations of all connections share `client-memory-max` divided by this number. One larger
+/// reservation may exist beside them.
+pub const EXECUTION_MEMORY_DIVISOR: usize = 4;
+/// That larger reservation may use the free heap divided by this number, unless `client-memory-max` is set.
+pub const EXECUTION_FREE_HEAP_DIVISOR: u64 = 2;
 /// Maximum number of bytes that a client may still send after the last reply on its connection. They are
 /// discarded.
 pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;

@@ -348,6 +348,11 @@ impl Session {
         self.state_charge.set(queued + self.watched.bytes() + subscribed + prefixes);
     }
 
+    /// Returns the memory that [`Self::charge_state`] has charged, in bytes.
+    pub(crate) fn state_bytes(&self) -> usize {
+        self.state_charge.bytes()
+    }
+
     pub(crate) fn set_protocol(&mut self, protocol: RespVersion) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number(), Relaxed);

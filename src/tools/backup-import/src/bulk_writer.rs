@@ -14,6 +14,7 @@ use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_client::{ApiRequest, ApiResponse, Client, ClientError, Outcome};
+use quorate_http::limits::IMPORT_KEYS_MAX;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::put_varint;
 use quorate_primitives::slot::Slot;
@@ -96,7 +97,7 @@ impl BufferedKeys {
         std::iter::from_fn(move || {
             let mut count = 0;
             let mut bytes = 0;
-            while count < left.len().min(keys_max) && bytes < BATCH_BYTES {
+            while count < left.len().min(keys_max).min(IMPORT_KEYS_MAX) && bytes < BATCH_BYTES {
                 (count, bytes) = (count + 1, bytes + left[count].1.len());
             }
             let mut body = Vec::with_capacity(size_of::<u64>() + bytes);

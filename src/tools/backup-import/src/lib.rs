@@ -23,6 +23,7 @@ mod imported_keys;
 mod json;
 mod libraries;
 mod limits;
+mod lines;
 mod live_redis;
 mod psync;
 mod rdb;

@@ -23,11 +23,11 @@ const READ_CHUNK_BYTES: usize = 1 << 20;
 /// the file if commands follow, as in an append-only file with an RDB preamble.
 pub(crate) async fn for_each_item(
     path: &Path,
+    mut reader: RdbReader,
     bytes_read: &Counter,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
     let mut file = bytes_read.reader(File::open(path)?);
-    let mut reader = RdbReader::default();
     let mut at_eof = false;
     let damaged =
         |reason: String| Failure::error("The dump cannot be read", format!("{}: {reason}", path.display()));
@@ -178,7 +178,7 @@ mod tests {
                 continue;
             }
             let mut found = Vec::new();
-            for_each_item(&file, &Counter::default(), async |item| {
+            for_each_item(&file, RdbReader::default(), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
                     found.push(actual_json(&dumped));
                 }
@@ -204,7 +204,7 @@ mod tests {
         let mut expiry_times = 0;
         let mut fields = 0;
         for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
-            for_each_item(&dir.join(name), &Counter::default(), async |item| {
+            for_each_item(&dir.join(name), RdbReader::default(), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
                     expiry_times += usize::from(dumped.expiry_time_ms.is_some());
                     if let RdbValue::Collection(Collection::Hash(hash)) = &dumped.value {

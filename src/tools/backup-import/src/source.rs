@@ -3,8 +3,6 @@
 //! the keys to write.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -16,10 +14,11 @@ use quorate_cluster::backup_repository::BackupStorage;
 use quorate_primitives::key::NamespaceId;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::CopiedKey;
-use quorate_state::rdb::RdbItem;
+use quorate_state::rdb::{RdbItem, RdbReader};
 
 use super::imported_keys::{KeyId, key_id};
-use super::validate::{KeyChecker, describe, describe_unsupported};
+use super::lines::Lines;
+use super::validate::{KeyChecker, describe, describe_oversized, describe_unsupported};
 use super::{json, rdb};
 use crate::backup::each_key;
 use crate::capacity::Demand;
@@ -221,12 +220,13 @@ impl KeySource<'_> {
         match *self {
             Self::Dump { path, mapping } => each_of_dump(path, mapping, read, take).await,
             Self::Lines { path, namespace } => {
-                for (index, line) in BufReader::new(read.reader(File::open(path)?)).split(b'\n').enumerate() {
-                    let line = line?;
-                    if line.trim_ascii().is_empty() {
-                        continue;
-                    }
-                    take(match json::parse_line(&line) {
+                for (index, line) in Lines::open(path, read)?.enumerate() {
+                    let parsed = match line? {
+                        Ok(line) if line.trim_ascii().is_empty() => continue,
+                        Ok(line) => json::parse_line(&line),
+                        Err(oversized) => Err(oversized.into()),
+                    };
+                    take(match parsed {
                         Ok(key) => SourceItem::Key(namespace, key),
                         Err(reason) => SourceItem::Invalid(format!("line {}: {reason}", index + 1)),
                     })
@@ -255,7 +255,7 @@ async fn each_of_dump(
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
 
-    rdb::for_each_item(path, bytes_read, async |item| {
+    rdb::for_each_item(path, RdbReader::default(), bytes_read, async |item| {
         let dumped = match item {
             RdbItem::Key(dumped) => *dumped,
             RdbItem::Library(code) => return take(SourceItem::Library(code)).await,
@@ -271,7 +271,13 @@ async fn each_of_dump(
                 )))
                 .await;
             }
-            RdbItem::Invalid { .. } | RdbItem::Unsupported { .. } | RdbItem::End => return Ok(()),
+            RdbItem::Oversized { database, key, string } if mapping.namespace_of(database).is_some() => {
+                return take(SourceItem::Invalid(describe_oversized(&key, database, string))).await;
+            }
+            RdbItem::Invalid { .. }
+            | RdbItem::Oversized { .. }
+            | RdbItem::Unsupported { .. }
+            | RdbItem::End => return Ok(()),
         };
 
         let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn_labelled;
 use quorate_primitives::key::NUMBERED_NAMESPACES;
-use quorate_primitives::limits::KEY_BYTES_MAX;
+use quorate_primitives::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
+use quorate_state::rdb::OversizedString;
 
 use super::imported_keys::{KeyId, key_id};
 use super::invalid_keys;
@@ -105,6 +106,12 @@ pub(crate) fn describe_overlong(key: &[u8]) -> String {
         key,
         &format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}; it needs a shorter name", key.len()),
     )
+}
+
+/// Describes a key of a dump that has a string above the length limit.
+pub(crate) fn describe_oversized(key: &[u8], database: u32, string: OversizedString) -> String {
+    let setting = if string.bytes_max < VALUE_BYTES_CEILING { ", or raise --value-max" } else { "" };
+    describe(key, &format!("in database {database}: {string}{setting}"))
 }
 
 /// Describes a key of a type that Quorate lacks.

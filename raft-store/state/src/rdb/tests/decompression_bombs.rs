@@ -117,8 +117,9 @@ fn reader_continues_after_oversized_value() {
     file.extend([value_type::STRING, 1, b'b', 1, b'v', 0xff]);
     let mut reader = RdbReader::default();
     reader.push(file.into());
-    let error = DecodeError::TooLarge(VALUE_BYTES_CEILING);
-    assert_eq!(reader.next_item(), Ok(Some(RdbItem::Invalid { database: 0, key: "a".into(), error })));
+    let bytes = 32 + 264 * (VALUE_BYTES_CEILING as u64 / 264 + 1);
+    let string = OversizedString { bytes, bytes_max: VALUE_BYTES_CEILING };
+    assert_eq!(reader.next_item(), Ok(Some(RdbItem::Oversized { database: 0, key: "a".into(), string })));
     assert!(matches!(reader.next_item(), Ok(Some(RdbItem::Key(dumped))) if dumped.key == "b"));
     assert_eq!(reader.next_item(), Ok(Some(RdbItem::End)));
 }

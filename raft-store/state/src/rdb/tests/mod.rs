@@ -2,6 +2,7 @@
 
 mod current_servers;
 mod decompression_bombs;
+mod oversized_strings;
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand, PagedList};

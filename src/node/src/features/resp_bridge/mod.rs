@@ -40,6 +40,9 @@ pub struct JsonCommands {
     pub base64: bool,
 }
 
+/// The reply to a command of [`JsonCommands`]: its result as JSON text, or its error.
+pub type JsonReply = std::result::Result<Vec<u8>, String>;
+
 /// A channel, and a message for its subscribers.
 pub type ChannelMessage = (Bytes, Bytes);
 
@@ -83,9 +86,8 @@ pub struct KeyEventBatch {
 
 /// The operations that the RESP server provides to the node.
 pub trait RedisCommands: Send + Sync {
-    /// Executes commands. Returns `{"result": …}` or `{"error": …}` for each, or a single error for an
-    /// aborted transaction.
-    fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<serde_json::Value>>;
+    /// Executes commands. Returns a reply for each, or a single error for an aborted transaction.
+    fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<JsonReply>>;
 
     /// Returns an error reply if any of the commands needs a lasting connection. Over HTTP, such a command
     /// would succeed without having its effect.

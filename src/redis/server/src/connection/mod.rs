@@ -16,6 +16,7 @@
 //! - An idle connection has no buffers. It is closed after `--timeout`, unless it waits for messages.
 //! - All buffers count towards the node's client memory limit. If the node exceeds it, the connections with
 //!   the largest buffers are *evicted*: they close immediately.
+//! - A batch with many arguments first [reserves](crate::execution_memory) the memory for its execution.
 //! - At shutdown, a connection closes between commands and outside of `MULTI`. Every command that it has
 //!   executed gets its reply.
 
@@ -54,12 +55,14 @@ use self::outage_check::CheckedPipeline;
 use crate::arguments::ARGUMENT_BYTES;
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
+use crate::execution_memory::Section;
 use crate::executor::execute_run;
 use crate::large_reply::LargeReply;
 use crate::limits::{
-    RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
-    RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES,
-    RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX,
+    RESERVING_STATE_BYTES_MIN, RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT,
+    RESP_OUTPUT_BYTES_MAX, RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_AHEAD_BYTES_MAX,
+    RESP_READ_BYTES, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, UNRESERVED_ARGUMENTS_MAX,
+    UNRESERVED_COMMAND_ARGUMENTS_MAX,
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ListenerKind, Session};
@@ -95,6 +98,8 @@ struct Connection {
     input_charge: MemoryCharge,
     /// The memory of the arguments that were taken from `input`.
     arguments_charge: MemoryCharge,
+    /// Set if the current batch must reserve the memory for its execution.
+    section: Option<Box<Section>>,
     /// Whether `pause_for_reader` has timed out, and the client has read nothing since. Its pipeline is
     /// then not paused again.
     is_not_reading: bool,
@@ -190,6 +195,7 @@ impl Connection {
             output,
             input_charge: session.client.account.buffer(),
             arguments_charge: session.client.account.buffer(),
+            section: None,
             streamed: None,
             is_not_reading: false,
             stall_deadline: None,
@@ -313,6 +319,13 @@ impl Connection {
             frames.clear();
         }
         self.charge_arguments(count, bytes);
+        if count > UNRESERVED_ARGUMENTS_MAX + frames.len() * UNRESERVED_COMMAND_ARGUMENTS_MAX
+            || self.session.state_bytes() >= RESERVING_STATE_BYTES_MIN
+        {
+            self.section = Some(Box::default());
+        } else if self.section.is_some() {
+            self.section = None;
+        }
         result
     }
 
@@ -391,13 +404,31 @@ impl Connection {
                 return Err(CloseReason::Disconnected);
             }
 
+            let mut reserved = frames;
+            if let Some(section) = &mut self.section {
+                let reserving =
+                    section.reserve(&self.shared, &mut self.session, frames, at, &mut self.output);
+                let Some(frames) = Box::pin(reserving).await else {
+                    at += 1;
+                    self.send()?;
+                    if self.session.closing {
+                        return Err(CloseReason::ByCommand);
+                    }
+                    continue;
+                };
+                reserved = frames;
+            }
+
             if self.doubts_presence() {
                 Box::pin(self.check_presence()).await?;
             }
 
             // Without a reply, a client that is still connected sends a dropped write to the new master.
             let replies_at = self.output.len();
-            at = self.execute_run(frames, at).await;
+            at = self.execute_run(reserved, at).await;
+            if let Some(section) = &mut self.section {
+                section.release();
+            }
             if self.session.client.presence.has_dropped_write() {
                 self.output.truncate(replies_at);
                 return Err(CloseReason::ByServer);
@@ -817,6 +848,7 @@ impl Connection {
     /// then discards input for a while (*lingers*), because closing a socket with unread input would
     /// destroy them.
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
+        self.section = None;
         self.session.tracking = None;
         self.session.subscriptions = None;
         let addr = self.session.client.addr;

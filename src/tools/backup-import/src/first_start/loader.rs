@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_api::base64::{BASE64, Engine as _};
@@ -27,7 +27,7 @@ use quorate_runtime::random;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::TxnId;
 use quorate_state::map::{CopiedKey, Entry};
-use quorate_state::rdb::{RdbItem, RdbKey, RdbValue};
+use quorate_state::rdb::{RdbItem, RdbKey, RdbReader};
 use serde_json::Value;
 use tokio::time::Instant;
 use tracing::warn;
@@ -37,7 +37,7 @@ use super::expiry_shift::{shift, shift_command, shift_fields, unshift};
 use super::failed;
 use crate::limits::{FIRST_START_BATCH_COMMANDS, FIRST_START_TIMEOUT};
 use crate::rdb;
-use crate::validate::{describe, describe_unsupported};
+use crate::validate::{describe, describe_oversized, describe_unsupported};
 
 /// Writes keys and commands to a node, in batches.
 pub(super) struct Loader<'a> {
@@ -111,8 +111,10 @@ impl<'a> Loader<'a> {
 
         // A dump begins with `REDIS` or `VALKEY`.
         if !self.has_commands || matches!(first[..], [b'R' | b'V']) {
+            let reader = RdbReader::with_value_max(self.node.config().value_max);
             dump_bytes =
-                rdb::for_each_item(path, &Counter::default(), async |item| self.add_item(item).await).await?;
+                rdb::for_each_item(path, reader, &Counter::default(), async |item| self.add_item(item).await)
+                    .await?;
             self.flush().await?;
         }
 
@@ -141,6 +143,9 @@ impl<'a> Loader<'a> {
             RdbItem::Invalid { database, key, error } => {
                 Err(failed(describe(&key, &format!("in database {database}: {error}"))))
             }
+            RdbItem::Oversized { database, key, string } => {
+                Err(failed(describe_oversized(&key, database, string)))
+            }
             RdbItem::Unsupported { database, key, type_name } => {
                 Err(failed(describe_unsupported(&key, database, &type_name)))
             }
@@ -154,8 +159,8 @@ impl<'a> Loader<'a> {
     }
 
     async fn add_key(&mut self, mut dumped: RdbKey) -> Result<(), Failure> {
-        let namespace =
-            self.check_key(&dumped).map_err(|reason| failed(describe(&dumped.key, &reason.to_string())))?;
+        let namespace = Self::namespace_of(&dumped)
+            .map_err(|reason| failed(describe(&dumped.key, &reason.to_string())))?;
         if self.has_commands {
             dumped.expiry_time_ms = dumped.expiry_time_ms.map(|time| UnixTime::from_ms(shift(time.as_ms())));
             self.has_field_expiry_times |= shift_fields(&mut dumped.value);
@@ -176,14 +181,8 @@ impl<'a> Loader<'a> {
         self.flush_if_full().await
     }
 
-    /// Returns the namespace of a key, or the limit that the key exceeds.
-    fn check_key(&self, dumped: &RdbKey) -> anyhow::Result<NamespaceId> {
-        let value_max = self.node.config().value_max;
-        if let RdbValue::String(value) = &dumped.value
-            && value.len() > value_max
-        {
-            bail!("the value has {} bytes, the limit is {value_max} (--value-max)", value.len());
-        }
+    /// Returns the namespace of a key, or the limit that its database exceeds.
+    fn namespace_of(dumped: &RdbKey) -> anyhow::Result<NamespaceId> {
         let namespace = NamespaceId::try_from(dumped.database).ok().filter(|id| *id < NUMBERED_NAMESPACES);
         namespace.ok_or_else(|| {
             anyhow!("database {} is above the last one, {}", dumped.database, NUMBERED_NAMESPACES - 1)
@@ -313,10 +312,10 @@ impl<'a> Loader<'a> {
             is_transaction: false,
             base64: true,
         };
-        let mut replies = self.resp.run_json(request).await;
+        let replies = self.resp.run_json(request).await;
 
         for (name, reply) in names.iter().zip(&replies) {
-            if let Some(error) = reply["error"].as_str() {
+            if let Err(error) = reply {
                 let remedy = if self.has_commands {
                     "; BGREWRITEAOF in Redis replaces the commands with a dump"
                 } else {
@@ -329,7 +328,7 @@ impl<'a> Loader<'a> {
             }
         }
 
-        Ok(replies.iter_mut().skip(1).map(|reply| reply["result"].take()).collect())
+        replies.iter().skip(1).flatten().map(|json| serde_json::from_slice(json).map_err(failed)).collect()
     }
 }
 
