@@ -19,6 +19,7 @@ mod import;
 mod import_capacity;
 mod incremental_backup;
 mod invalid_values;
+mod invalidate_command;
 mod json_output;
 mod liveness;
 mod loader_responses;

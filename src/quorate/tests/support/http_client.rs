@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 /// An HTTP client for one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
-    addr: SocketAddr,
+    pub(crate) addr: SocketAddr,
     /// The name that replaces `$ns` in a path.
     namespace: String,
     /// The bearer token of every request.

@@ -31,6 +31,8 @@ const EXAMPLES: &[Example] = &[
     ("Subtract 5", "quorate incr stock --by -5"),
     ("Print the remaining TTL", "quorate ttl greeting"),
     ("Expire a key in one hour", "quorate touch greeting --ttl 1h"),
+    ("Invalidate the values that have one of two tags", "quorate invalidate --tag user:42 team:3"),
+    ("Invalidate the keys with a prefix in another namespace", "quorate invalidate --prefix page: -n cache"),
     ("List the keys with a prefix", "quorate scan --prefix user:"),
     ("List the keys of Redis database 2", "quorate scan -n 2"),
     ("List the hottest keys", "quorate hotkeys"),

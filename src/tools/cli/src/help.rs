@@ -7,7 +7,10 @@ use crate::{Cli, examples};
 /// The commands by purpose, in the order of `quorate --help`.
 pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
     ("Server", &["serve", "demo", "config"]),
-    ("Keys", &["get", "set", "del", "incr", "ttl", "touch", "scan", "watch", "lock", "namespace"]),
+    (
+        "Keys",
+        &["get", "set", "del", "incr", "ttl", "touch", "invalidate", "scan", "watch", "lock", "namespace"],
+    ),
     ("Backup and migration", &["backup", "import", "export", "mirror", "raise-versions"]),
     ("Cluster", &["status", "node", "rebalance", "group", "slots", "operation", "plan"]),
     ("Security", &["token", "tls"]),

@@ -22,6 +22,7 @@ mod export;
 mod group;
 mod help;
 mod host;
+mod invalidate;
 mod key_stats;
 mod kv;
 pub mod limits;
@@ -91,6 +92,8 @@ enum Subcommands {
     Del(kv::DelArgs),
     /// Increment a key's integer value
     Incr(kv::IncrArgs),
+    /// Invalidate all keys with a tag or a prefix
+    Invalidate(invalidate::InvalidateArgs),
     /// List keys
     Scan(scan::ScanArgs),
     /// List the keys with the most recent reads and writes
@@ -216,6 +219,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Set(args) => run_with_session("set", cli.global, kv::set, args),
         Subcommands::Del(args) => run_with_session("del", cli.global, kv::del, args),
         Subcommands::Incr(args) => run_with_session("incr", cli.global, kv::incr, args),
+        Subcommands::Invalidate(args) => run_with_session("invalidate", cli.global, invalidate::run, args),
         Subcommands::Scan(args) => run_with_session("scan", cli.global, scan::run, args),
         Subcommands::Hotkeys(args) => run_with_session("hotkeys", cli.global, key_stats::hot_keys, args),
         Subcommands::Bigkeys(args) => run_with_session("bigkeys", cli.global, key_stats::big_keys, args),
