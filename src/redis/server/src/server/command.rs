@@ -1,11 +1,14 @@
 //! `COMMAND`: introspection, based on the command table and Redis's command metadata.
 
-use bytes::Bytes;
+use std::sync::OnceLock;
+
+use bytes::{Bytes, BytesMut};
 use quorate_commands::command_info::{self, BeginSearch, FindKeys, KeySpec};
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
+use quorate_commands::protocol::encode::{self, RespVersion};
 
 use super::{Call, help, subcommand_error};
 use crate::command_table;
@@ -27,8 +30,44 @@ const HELP: &[&str] = &[
     "    Return the names of commands.",
 ];
 
+static ALL_DETAILS: ConstantReply = ConstantReply::new(|| {
+    Value::Array(command_table::all().iter().map(|entry| details(entry.spec)).collect())
+});
+static ALL_DOCS: ConstantReply =
+    ConstantReply::new(|| Value::Map(command_table::all().iter().map(|entry| docs(entry.spec)).collect()));
+
+/// A reply that has thousands of elements and never changes, and so is encoded only once for each protocol.
+struct ConstantReply {
+    build: fn() -> Value,
+    resp2: OnceLock<Bytes>,
+    resp3: OnceLock<Bytes>,
+}
+
+impl ConstantReply {
+    const fn new(build: fn() -> Value) -> Self {
+        Self { build, resp2: OnceLock::new(), resp3: OnceLock::new() }
+    }
+
+    /// Returns the reply encoded in `protocol`, or without one as a value.
+    fn reply(&self, protocol: Option<RespVersion>) -> Value {
+        let Some(protocol) = protocol else { return (self.build)() };
+        let encoded = match protocol {
+            RespVersion::Resp2 => &self.resp2,
+            RespVersion::Resp3 => &self.resp3,
+        };
+        let encode = || {
+            let mut out = BytesMut::new();
+            encode::put(&mut out, &(self.build)(), protocol);
+            Bytes::copy_from_slice(&out)
+        };
+        Value::Encoded(encoded.get_or_init(encode).clone())
+    }
+}
+
 pub(super) fn run(call: &Call<'_>) -> Value {
-    let every = || Value::Array(command_table::all().iter().map(|entry| details(entry.spec)).collect());
+    // Only a connection can take a reply that is already encoded. A script converts it to Lua values.
+    let protocol = call.session.streams_replies.then_some(call.session.protocol);
+    let every = || ALL_DETAILS.reply(protocol);
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return every() };
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), arguments) {
@@ -37,7 +76,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
         (b"info", names) => Value::Array(
             names.iter().map(|name| command_table::spec_by_name(name).map_or(Value::Null, details)).collect(),
         ),
-        (b"docs", []) => Value::Map(command_table::all().iter().map(|entry| docs(entry.spec)).collect()),
+        (b"docs", []) => ALL_DOCS.reply(protocol),
         (b"docs", names) => {
             Value::Map(names.iter().filter_map(|name| command_table::spec_by_name(name)).map(docs).collect())
         }
@@ -205,5 +244,28 @@ fn keys(args: &[Bytes], to_value: impl Fn(Value, &[&'static str]) -> Value) -> V
             Value::Array(keys.into_iter().map(key).collect())
         }
         _ => Value::err("Invalid arguments specified for command"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn constant_reply_is_built_once_for_each_protocol() {
+        static BUILDS: AtomicUsize = AtomicUsize::new(0);
+        let constant = ConstantReply::new(|| {
+            BUILDS.fetch_add(1, Ordering::Relaxed);
+            Value::Set(Vec::new())
+        });
+
+        for _ in 0..3 {
+            assert_eq!(constant.reply(Some(RespVersion::Resp2)), Value::Encoded("*0\r\n".into()));
+            assert_eq!(constant.reply(Some(RespVersion::Resp3)), Value::Encoded("~0\r\n".into()));
+        }
+        assert_eq!(BUILDS.load(Ordering::Relaxed), 2);
+        assert_eq!(constant.reply(None), Value::Set(Vec::new()));
     }
 }
