@@ -42,6 +42,7 @@ mod script_limits;
 mod script_sharing;
 mod scripts;
 mod sentinel;
+mod series;
 mod set_operations;
 mod several_groups;
 mod shared_pops;

@@ -93,11 +93,7 @@ pub(crate) fn classify(
             }
 
             match &commands[..] {
-                [moved @ Command::MoveMember(_)]
-                    if node.spans_groups(moved.keys()) && moved.keys().any(is_remote) =>
-                {
-                    ExecutionMode::Overlay
-                }
+                [moved @ Command::MoveMember(_)] if node.spans_groups(moved.keys()) => ExecutionMode::Overlay,
                 // If the state machine rejects this write as too costly, it is repeated on an
                 // overlay. It runs alone, so that no later command can overtake it.
                 [write] if write.may_be_too_costly() => ExecutionMode::Alone,

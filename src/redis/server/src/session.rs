@@ -33,8 +33,8 @@ use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
 use crate::command_table::CommandEntry;
 use crate::large_reply::LargeReply;
-use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
-use crate::pubsub::{Broker, PushMessage, Subscriptions};
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
+use crate::pubsub::{Broker, PublishedMessage, PushMessage, Subscriptions};
 use crate::tracking::session::{Tracking, invalidation};
 
 pub(crate) use crate::client_registry::ListenerKind;
@@ -319,6 +319,33 @@ impl Session {
         };
         if let Some(value) = value {
             encode::put(out, &value, self.protocol);
+        }
+    }
+
+    /// Writes a message and those that are queued behind it, so that one system call sends them all. It
+    /// stops when `out` is full, and at a message that must be sent in chunks, which it returns.
+    pub(crate) fn write_burst(
+        &mut self,
+        first: PushMessage,
+        broker: &Broker,
+        out: &mut BytesMut,
+    ) -> Option<PublishedMessage> {
+        // A redirected invalidation does not fill `out`, so the number of messages is limited too.
+        let mut queued = self.subscriptions.as_ref().map_or(0, Subscriptions::queued);
+        let mut message = first;
+        loop {
+            match message {
+                PushMessage::Published(large) if large.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
+                    return Some(large);
+                }
+                small => self.write_push(small, broker, out),
+            }
+
+            if queued == 0 || out.len() >= SUBSCRIBER_OUTPUT_BYTES_MAX {
+                return None;
+            }
+            queued -= 1;
+            message = self.subscriptions.as_mut()?.try_next()?;
         }
     }
 

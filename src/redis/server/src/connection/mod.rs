@@ -773,13 +773,11 @@ impl Connection {
         if !matches!(caller, Some(Ok(_))) || self.session.closing {
             return Err(CloseReason::ByServer);
         }
+
         self.prepare_output();
-        match message {
-            PushMessage::Published(message) if message.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
-                let Session { client, protocol, .. } = &self.session;
-                self.streamed = Some(StreamedMessage::begin(message, client, *protocol, &mut self.output));
-            }
-            message => self.session.write_push(message, &self.shared.broker, &mut self.output),
+        if let Some(large) = self.session.write_burst(message, &self.shared.broker, &mut self.output) {
+            let Session { client, protocol, .. } = &self.session;
+            self.streamed = Some(StreamedMessage::begin(large, client, *protocol, &mut self.output));
         }
         self.send()
     }

@@ -20,6 +20,7 @@ mod read_through;
 mod run;
 mod script_batch;
 mod send_reply;
+mod series;
 mod slow_request;
 mod tracking_invalidations;
 mod unbatched;

@@ -53,6 +53,18 @@ impl Executor<'_> {
 
         let audit = self.begin_audit(row.map(|row| &command_table::all()[row]), frame);
         let reply = match alone {
+            Alone::Fill(command, fill) => {
+                return Box::pin(self.run_fills(command, *fill, row, frames, out)).await;
+            }
+            Alone::Overlay(command) if command.spec.name == "smove" => {
+                return Box::pin(self.run_member_moves(command, row, frames, out)).await;
+            }
+            // A publisher that is also a subscriber gets each of its messages before the next reply.
+            Alone::Server(ServerCommand::Publish)
+                if frames.len() > 1 && self.session.subscriptions.is_none() =>
+            {
+                return Box::pin(self.run_publishes(row, frames, out)).await;
+            }
             Alone::Server(ServerCommand::Wait) => {
                 Box::pin(server::wait::attempt(&mut self.call(&frame[1..]))).await
             }

@@ -147,6 +147,16 @@ pub(crate) async fn execute_steps(call: &mut Call<'_>, command: &'static DataCom
     run(call, work).await.pop().unwrap_or(Value::Null)
 }
 
+/// Executes calls of one command, given by their arguments, usually in one commit. Returns the replies of a
+/// prefix of them, at least one.
+pub(crate) async fn execute_series(
+    call: &mut Call<'_>,
+    command: &'static DataCommand,
+    calls: Vec<Vec<Bytes>>,
+) -> Vec<Value> {
+    run(call, calls.into_iter().map(|arguments| StepWork::Data(command, arguments)).collect()).await
+}
+
 /// Executes a transaction that contains scripts. Returns one reply per command, or a single reply for the
 /// whole transaction. Connection and server commands get a placeholder.
 pub(crate) async fn transaction(

@@ -129,11 +129,25 @@ fn confirmation(event: &'static str, name: Option<&Bytes>, count: usize) -> Valu
 /// `PUBLISH` and `SPUBLISH`. Returns the number of subscribers on all reachable nodes.
 pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     let [channel, text] = call.arguments else { return syntax_error() };
+    begin_publish(call.shared, call.node, is_shard, channel, text).await
+}
+
+/// Delivers a message on this node and queues it for the others. The future only waits for the reply.
+pub(crate) fn begin_publish<'a>(
+    shared: &RespShared,
+    node: &'a ClusterNode,
+    is_shard: bool,
+    channel: &Bytes,
+    text: &Bytes,
+) -> impl Future<Output = Value> + use<'a> {
     let body = encode_publish(is_shard, channel, text);
-    let local_count = call.shared.broker.publish(is_shard, channel, text) as u64;
-    let responses = call.node.resp_bridge().broadcast(body.into()).await;
-    let counts = responses.into_iter().filter_map(|(_, response)| Decoder::new(response).varint().ok());
-    Value::Int((local_count + counts.sum::<u64>()) as i64)
+    let local_count = shared.broker.publish(is_shard, channel, text) as u64;
+    let responses = node.resp_bridge().broadcast(body.into());
+    async move {
+        let counts =
+            responses.await.into_iter().filter_map(|(_, response)| Decoder::new(response).varint().ok());
+        Value::Int((local_count + counts.sum::<u64>()) as i64)
+    }
 }
 
 pub(crate) fn encode_publish(is_shard: bool, channel: &[u8], text: &[u8]) -> Vec<u8> {
