@@ -2,7 +2,8 @@
 //!
 //! [`load`] generates load in a closed loop (throughput for a number of clients) or an open loop (latency at
 //! a given rate). Each protocol implements [`driver::Driver`], so all share the same load, timing and
-//! reports. [`replay`] measures the hit ratio of a cache. [`store`] needs no server.
+//! reports. [`replay`] measures the hit ratio of a cache. [`sweep`] compares every feature with
+//! Valkey. [`store`] needs no server.
 
 mod driver;
 mod load;
@@ -11,6 +12,7 @@ mod report;
 mod result_table;
 mod schedule;
 mod store;
+mod sweep;
 mod test_data;
 
 use clap::Parser;
@@ -21,6 +23,7 @@ use {divan as _, quorate_node as _};
 use crate::load::arguments::LoadArguments;
 use crate::replay::ReplayArguments;
 use crate::store::StoreCommand;
+use crate::sweep::SweepArguments;
 
 /// Benchmarks a running server, or Quorate's storage layer.
 #[derive(Debug, Parser)]
@@ -30,6 +33,8 @@ enum Arguments {
     Load(Box<LoadArguments>),
     /// Measure the hit ratio of a running server: Quorate, Valkey or Redis.
     Replay(ReplayArguments),
+    /// Compare the cost of every feature with Valkey, on servers that it starts.
+    Sweep(SweepArguments),
     /// Benchmark the storage layer in process, without a cluster.
     Store {
         #[command(subcommand)]
@@ -44,6 +49,7 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse() {
         Arguments::Load(load) => report::write(&load, &driver::run(&load)?),
         Arguments::Replay(arguments) => replay::run(&arguments),
+        Arguments::Sweep(arguments) => sweep::run(&arguments),
         Arguments::Store { command, json } => store::run(command, json),
     }
 }

@@ -27,7 +27,8 @@ impl Table {
         self.rows.push(cells);
     }
 
-    fn to_json(&self) -> Value {
+    /// Returns the title, and an object for each row.
+    pub(crate) fn to_json(&self) -> Value {
         let object = |row: &Vec<Value>| {
             let cells = self.columns.iter().zip(row).map(|(name, cell)| ((*name).to_owned(), cell.clone()));
             Value::Object(cells.collect::<Map<_, _>>())

@@ -115,13 +115,20 @@ impl Protocol for Http {
     }
 }
 
-/// Appends the headers that Quorate's clients send with every write, so that the cluster does the same work:
-/// it stores a record of each write, and deletes that later. Unlike the clients, this trusts the local clock.
 fn push_idempotency_headers(out: &mut Vec<u8>) {
+    for (name, value) in idempotency_headers() {
+        for part in [name, ": ", &value, "\r\n"] {
+            out.extend_from_slice(part.as_bytes());
+        }
+    }
+}
+
+/// Returns the headers that Quorate's clients send with every write, so that the cluster does the same work:
+/// it stores a record of each write, and deletes that later. Unlike the clients, this trusts the local clock.
+pub(crate) fn idempotency_headers() -> [(&'static str, String); 2] {
     let key: u128 = rand::random();
     let until_ms = (SystemTime::now() + VALIDITY).duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let headers = format!("idempotency-key: {key:032x}\r\nx-quorate-valid-until-ms: {until_ms}\r\n");
-    out.extend_from_slice(headers.as_bytes());
+    [("idempotency-key", format!("{key:032x}")), ("x-quorate-valid-until-ms", until_ms.to_string())]
 }
 
 /// The relevant parts of a response head.

@@ -202,7 +202,10 @@ impl Cluster {
     }
 
     /// The process id of a running node.
-    pub(crate) fn pid(&mut self, id: u64) -> anyhow::Result<u32> {
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn pid(&mut self, id: u64) -> anyhow::Result<u32> {
         Ok(self.process(id)?.id())
     }
 
