@@ -6,7 +6,7 @@
 //! | [`clock`], [`random`] | Boot time, wall time and random numbers |
 //! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
 //! | [`batching`] | Batches, in which concurrent requests share one execution |
-//! | [`client_memory`], [`byte_queue`], [`rate_limit`] | Limits on the memory and the request rate of clients |
+//! | [`client_memory`], [`byte_queue`], [`rate_limit`] | Limits on clients' memory and request rate |
 //!
 //! Call [`clock`] and [`random`] instead of `SystemTime` and `rand`, so that the simulator can provide both
 //! (feature `simulation`). Applications link this crate through `quorate-client`, so it knows nothing of

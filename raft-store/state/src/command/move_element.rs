@@ -119,8 +119,8 @@ impl ReplicatedCommand for MoveElement {
         let to = KeyLocation::of(&self.to);
         map.admit(to, Condition::None)?;
 
-        // A rejected command must change nothing. If a step after the first may fail, all steps are therefore
-        // tried on a temporary copy of the two keys, which costs more than the move. A list accepts any element.
+        // A rejected command must change nothing. If a later step may fail, all steps are therefore tried on
+        // a temporary copy of the two keys, which costs more than the move. A list accepts any element.
         let is_pushed = matches!(self.push.0.name, "lpush" | "rpush")
             && map.admit(to, Condition::CollectionOrAbsent(self.push.0.kind())).is_ok();
         if !is_pushed {

@@ -110,7 +110,7 @@ impl Requests {
         Box::pin(async move {
             let txns: Vec<_> = commands.iter().map(ReadOnlyTxn::of).collect::<Option<_>>()?;
 
-            // Reads that never wait do not notice the deadline. Those that do wait get the time to report why.
+            // Reads that never wait do not notice the deadline. Those that wait get the time to report why.
             let found = timeout_at(deadline + READ_ATTEMPT_MAX, self.read_keys_of(&txns, deadline)).await;
             let results = match found.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(found) => {

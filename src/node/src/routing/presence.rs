@@ -195,7 +195,7 @@ impl Requesters {
         }
     }
 
-    /// Refuses the work if one of the clients is known to be gone. Its connection then closes without a reply.
+    /// Refuses the work if a client is known to be gone. Its connection then closes without a reply.
     ///
     /// # Errors
     /// `not-ready`, not applied.

@@ -87,8 +87,8 @@ pub(crate) struct Section {
 }
 
 impl Section {
-    /// Reserves the memory for the run that begins at index `at`, and returns the commands up to the last that
-    /// may join it. Returns `None` if the command at `at` is refused, and appends its reply to `out`.
+    /// Reserves the memory for the run that begins at index `at`, and returns the commands up to the last
+    /// that may join it. Returns `None` if the command at `at` is refused, and appends its reply to `out`.
     pub(crate) async fn reserve<'f>(
         &mut self,
         shared: &RespShared,

@@ -2,7 +2,7 @@
 //!
 //! | The pop | Shares them with |
 //! |---|---|
-//! | Is pipelined, does not block, and needs neither a choice of key nor a second group | The other commands of its run |
+//! | Is pipelined, does not block, and has one source and one group | The other commands of its run |
 //! | Does not block, and is repeated in its pipeline | Its repetitions |
 //! | Has keys in several groups | The identical pops of the node's other clients |
 
