@@ -1,7 +1,11 @@
 """The rules of the HTTP clients that need no network."""
 
 import json
+import os
+import tempfile
+import textwrap
 import unittest
+from pathlib import Path
 from unittest import mock
 
 import quorate
@@ -35,8 +39,23 @@ class EndpointTests(unittest.TestCase):
         self.assertEqual({text: parse_endpoint(text) for text in cases}, cases)
 
     @mock.patch("ssl.create_default_context")
+    def test_ca_file_is_refused_if_openssl_would_skip_a_certificate(self, _: mock.Mock) -> None:
+        ca = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        path = Path(directory.name, "ca.pem")
+
+        path.write_bytes(ca.encode("utf-8-sig") * 2 + textwrap.indent(ca, "# ").encode())
+        quorate.Client(ca_file=path)
+
+        for second in [textwrap.indent(ca, "  ").encode(), ca.encode("utf-16"), ca[1:].encode()]:
+            path.write_bytes(ca.encode() + second)
+            with self.subTest(second), self.assertRaisesRegex(ValueError, "a certificate cannot be read"):
+                quorate.Client(ca_file=path)
+
+    @mock.patch("ssl.create_default_context")
     def test_ca_or_client_certificate_requires_https(self, _):
-        for options in [{"ca_file": "ca.pem"}, {"cert_file": "client.pem"}]:
+        for options in [{"ca_file": os.devnull}, {"cert_file": "client.pem"}]:
             with self.subTest(**options):
                 client = quorate.Client(["a", "b:80", "https://c"], **options)
                 self.assertIn("['https://a:7070', 'https://b:80', 'https://c:443']", repr(client))

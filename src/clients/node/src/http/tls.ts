@@ -1,3 +1,4 @@
+import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import tls from "node:tls";
 import type { ClientOptions } from "./types.js";
@@ -14,19 +15,46 @@ export function secureContext({ ca, cert, key }: ClientOptions): () => tls.Secur
     throw new TypeError("invalid client certificate: expected both of the options cert and key");
   }
 
-  const identity = cert === undefined ? {} : { cert: pem("cert", cert), key: pem("key", key) };
-  const context = tls.createSecureContext({ ca: ca === undefined ? systemCas() : pem("ca", ca), ...identity });
+  const identity = cert === undefined ? {} : { cert: certificates("cert", cert), key: pem("key", key) };
+  const trusted = ca === undefined ? systemCas() : certificates("ca", ca);
+  const context = tls.createSecureContext({ ca: trusted, ...identity });
   return () => context;
 }
 
 /**
- * Checks that an option is PEM text, because Node.js would silently treat a file name as an empty list of CAs. The
- * error leaves out the value, which may be secret.
+ * Returns the PEM text of an option, without indentation and comments, and with each section on its own lines. Node.js
+ * would silently treat a file name as an empty list of CAs. The error leaves out the value, which may be secret.
  */
 function pem(name: string, value: unknown): string {
-  const text = value instanceof Uint8Array ? Buffer.from(value).toString() : value;
-  if (typeof text === "string" && text.includes("-----BEGIN ")) return text;
+  const file = value instanceof Uint8Array ? Buffer.from(value).toString("latin1") : value;
+
+  // PEM is ASCII, so this suits UTF-8, UTF-16, and files that were joined with their byte order marks.
+  const ascii = typeof file === "string" ? file.replaceAll(/[^\t\n\r -~]/g, "") : "";
+  const lines = ascii.split(/\s*[\n\r]\s*/).filter((line) => !line.startsWith("#"));
+  const text = lines.join("\n").trim().replaceAll("----------BEGIN ", "-----\n-----BEGIN ");
+
+  if (text.includes("-----BEGIN ")) return text;
   throw new TypeError(`invalid ${name}: expected the contents of a PEM file, as readFileSync returns them`);
+}
+
+/** Like `pem`, but also checks every certificate, because Node.js silently drops those that it cannot read. */
+function certificates(name: string, value: unknown): string {
+  const text = pem(name, value);
+  const sections = text.match(/^-----BEGIN ([\w ]*CERTIFICATE)-----$[^-]*^-----END \1-----$/gm) ?? [];
+  const readable = sections.filter(isCertificate).length;
+
+  const count = (word: string) => text.match(new RegExp(`${word} [\\w ]*CERTIFICATE(?! REQUEST)`, "g"))?.length ?? 0;
+  const total = Math.max(count("BEGIN"), count("END"));
+  if (readable === total) return text;
+  throw new TypeError(`invalid ${name}: only ${readable} of its ${total} certificates can be read; replace the others`);
+}
+
+function isCertificate(section: string): boolean {
+  try {
+    return new X509Certificate(section).raw.length > 0;
+  } catch {
+    return false;
+  }
 }
 
 /**

@@ -4,6 +4,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from urllib.parse import quote
 
 from .._errors import Error
@@ -153,6 +154,15 @@ def _flag(name: str, value: object) -> bool:
     return value
 
 
+def _has_skipped_certificate(bundle: bytes) -> bool:
+    """Return whether a certificate lacks a proper first line. OpenSSL skips such a one without an error."""
+    lines = [line for line in bundle.splitlines() if not line.lstrip().startswith(b"#")]
+    begins = sum(bool(re.match(rb"(\xef\xbb\xbf)?-----BEGIN [A-Z0-9 ]*CERTIFICATE-----", line)) for line in lines)
+
+    # Without its zero bytes, a certificate in UTF-16 is counted too.
+    return begins < sum(b"END CERTIFICATE-" in line.replace(b"\0", b"") for line in lines)
+
+
 def _tls_context(options: ClientOptions) -> ssl.SSLContext | None:
     ca_file, cert_file, key_file = options.get("ca_file"), options.get("cert_file"), options.get("key_file")
     if key_file is not None and cert_file is None:
@@ -164,6 +174,12 @@ def _tls_context(options: ClientOptions) -> ssl.SSLContext | None:
         context = ssl.create_default_context(cafile=ca_file)
     except OSError as error:
         raise ValueError(f"invalid ca_file {ca_file!r}: {error}") from error
+
+    if ca_file is not None and _has_skipped_certificate(Path(ca_file).read_bytes()):
+        raise ValueError(
+            f"invalid ca_file {ca_file!r}: a certificate cannot be read; each must be ASCII text, and begin with "
+            "its own line -----BEGIN CERTIFICATE-----, without indentation"
+        )
 
     if cert_file is not None:
         try:
