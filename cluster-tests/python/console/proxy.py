@@ -38,11 +38,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
             upstream = http.client.HTTPConnection("127.0.0.1", self.server.upstream, timeout=40)
             upstream.request(self.command, self.path, body, headers)
             response = upstream.getresponse()
+            if response.getheader("Content-Type") == "text/event-stream":
+                return self.stream(response)
             self.respond(response.status, response.getheaders(), response.read())
-        except OSError:
+        except (OSError, http.client.HTTPException):
             self.close_connection = True
 
     do_GET = do_PUT = do_POST = do_PATCH = do_DELETE = do_HEAD = do
+
+    def stream(self, response: http.client.HTTPResponse) -> None:
+        """Passes the events of a watch on as they arrive."""
+        self.send_response(response.status)
+        self.send_header("Content-Type", "text/event-stream")
+        self.send_header("Connection", "close")
+        self.end_headers()
+        while events := response.read1():
+            self.wfile.write(events)
 
     def file(self, name):
         path = pathlib.Path(self.server.files) / name

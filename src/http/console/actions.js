@@ -1,7 +1,7 @@
 // Actions on nodes, groups, leaders and snapshots. Each shows its plan, requires confirmation, then shows progress.
 // Group 0 is the meta group, which stores the cluster metadata and has no slots.
 
-import { sendJson } from './api.js';
+import { invalid, sendJson } from './api.js';
 import { confirm } from './confirm.js';
 import { el, select } from './dom.js';
 import { count, groupName, list } from './format.js';
@@ -15,7 +15,10 @@ const isReachable = (id) => state.cluster.nodes.some((node) => node.id === id &&
 const nodeOptions = (ids) => ids.map((id) => [String(id), isReachable(id) ? `node ${id}` : `node ${id} (unreachable)`]);
 const majority = (voters) => Math.floor(voters / 2) + 1;
 
+const LAST_VOTER = 'The last voter of a group cannot be removed. Add another voter first.';
+
 function quorumLine(before, after) {
+  if (after === 0) return LAST_VOTER;
   const tolerated = after - majority(after);
   return `A quorum is ${majority(after)} of ${after} voters afterwards (now ${majority(before)} of ${before}); ` +
     `${tolerated === 0 ? 'no voter' : `${tolerated} of them`} may fail without the group stopping.`;
@@ -42,7 +45,8 @@ const ADD_VOTER = {
 };
 
 const REMOVE_VOTER = {
-  label: 'Remove voter…', button: (node) => `Remove node ${node}`, choose: ({ voters }) => voters, danger: true,
+  label: 'Remove voter…', button: (node) => `Remove node ${node}`, danger: true,
+  choose: ({ voters }) => (voters.length > 1 ? voters : []), none: LAST_VOTER,
   plan: (group, node) => [
     `Node ${node} stops being a voter of ${groupName(group.id)}. ` +
       (group.id === 0 ? 'It keeps its replica as a learner.' : 'Its replica is deleted and the space is freed.'),
@@ -100,21 +104,27 @@ function confirmAction(action, group) {
   const selected = () => (node ? Number(node.value) : null);
   return confirm({
     title, node, danger: action.danger,
-    plan: () => action.plan(group, selected()),
+    plan: () => action.plan(state.groups.find(({ id }) => id === group.id) ?? group, selected()),
     button: () => action.button(selected()),
     send: () => action.send(group, selected()),
   });
+}
+
+function slotRange(text) {
+  const found = /^\s*(\d+)\s*(?:-\s*(\d+)\s*)?$/.exec(text);
+  if (!found) throw invalid(`“${text}” is not a range of slots. Enter one slot, or the first and the last, such as 10-20.`);
+
+  const [first, last] = [Number(found[1]), Number(found[2] ?? found[1])];
+  if (first > last) throw invalid(`The first slot, ${first}, is after the last, ${last}.`);
+  if (last >= SLOTS) throw invalid(`There is no slot ${last}. The slots are 0 to ${SLOTS - 1}.`);
+  return { first, last };
 }
 
 /** Prompts for a slot range and migrates it to `group`. */
 function moveSlots(group) {
   const title = `Move slots to ${groupName(group.id)}`;
   if (group.id === 0) return confirm({ title, plan: () => ['The meta group has no slots.'] });
-  const node = el('input', { type: 'text', required: true, pattern: '\\d+(-\\d+)?', placeholder: `0-${SLOTS - 1}` });
-  const span = () => {
-    const [first, last = first] = node.value.split('-').map(Number);
-    return { first, last };
-  };
+  const node = el('input', { type: 'text', required: true, placeholder: `0-${SLOTS - 1}` });
   return confirm({
     title, node, label: 'Slots, first-last',
     plan: () => [
@@ -122,7 +132,7 @@ function moveSlots(group) {
       'The move is refused if automatic rebalancing is on and would undo it.',
     ],
     button: () => 'Move the slots',
-    send: () => sendJson('POST', '/v1/cluster/slots', { ...span(), to: group.id }),
+    send: () => sendJson('POST', '/v1/cluster/slots', { ...slotRange(node.value), to: group.id }),
   });
 }
 

@@ -12,12 +12,13 @@ import { startNamespaces } from './namespaces.js';
 import { startOperations } from './operations.js';
 import { startOverview } from './overview.js';
 import { startPill } from './pill.js';
+import { startNotices } from './report.js';
 import { startRoute } from './route.js';
 import { startSlots } from './slots.js';
 import { startSlowLog } from './slow_log.js';
-import { listen, refresh, state } from './state.js';
+import { listen, refresh, startState, state } from './state.js';
 import { startTheme } from './theme.js';
-import { hasToken, tokenGeneration } from './token.js';
+import { hasToken, sessionSignal } from './token.js';
 import { startTokens } from './tokens.js';
 
 /** Maximum number of events announced to a screen reader at once. */
@@ -34,36 +35,55 @@ function startAnnouncer() {
   });
 }
 
-// Prompts once per rejected token. After dismissing the prompt, the user can reopen it from the header. A
-// generation is a counter that increases whenever the token changes.
+// Prompts once in a session. After dismissing the prompt, the user can reopen it from the header.
 function startToken() {
-  byId('token').addEventListener('click', () => promptForToken());
-  let rejectedGeneration = null;
+  let hasPrompted = false;
   listen(['health'], () => {
-    // Ignore rejections of requests that were sent with an earlier token.
-    if (state.problem?.status !== 401 || state.problem.generation !== tokenGeneration() || rejectedGeneration === tokenGeneration()) return;
-    rejectedGeneration = tokenGeneration();
+    if (state.problem?.status !== 401 || hasPrompted) return;
+    hasPrompted = true;
     promptForToken(hasToken() ? 'The node rejected that token.' : 'Authentication required. Enter a token.');
   });
 }
 
+// Returns the page to what index.html has.
+function clearPage() {
+  for (const dialog of document.querySelectorAll('dialog')) dialog.close();
+  for (const section of document.querySelectorAll('main > section')) {
+    section.replaceChildren(section.querySelector('h1'));
+    section.className = '';
+  }
+  for (const banner of document.querySelectorAll('.banner')) banner.hidden = true;
+  for (const id of ['banner', 'backup-banner', 'announcer', 'pill']) byId(id).replaceChildren();
+}
+
+// A session lasts until the token changes. Each builds all views anew, so none has to forget the previous user's data.
+function startSession() {
+  clearPage();
+  startState();
+  startPill();
+  startBanner();
+  startAnnouncer();
+  startToken();
+  startNotices();
+  startOverview();
+  startSlots();
+  startOperations();
+  startCommandLine();
+
+  // Each handler is called when its view is opened, with the rest of the URL fragment, such as a group's ID.
+  const viewHandlers = {
+    groups: startGroups(), namespaces: startNamespaces(), keys: startKeys(),
+    'hot-keys': startHotKeys(), 'slow-log': startSlowLog(), tokens: startTokens(), backups: startBackups(),
+  };
+  startRoute((view, argument) => viewHandlers[view]?.(argument));
+  refresh();
+  sessionSignal().addEventListener('abort', startSession);
+}
+
 startTheme();
-startPill();
-startBanner();
-startAnnouncer();
-startToken();
-startOverview();
-startSlots();
-startOperations();
-startCommandLine();
-// Each handler is called when its view is opened, with the rest of the URL fragment, such as a group's ID.
-const viewHandlers = {
-  groups: startGroups(), namespaces: startNamespaces(), keys: startKeys(),
-  'hot-keys': startHotKeys(), 'slow-log': startSlowLog(), tokens: startTokens(), backups: startBackups(),
-};
-startRoute((view, argument) => viewHandlers[view]?.(argument));
+byId('token').addEventListener('click', () => promptForToken());
 byId('skip').addEventListener('click', (event) => {
   event.preventDefault();
   byId('main').focus();
 });
-refresh();
+startSession();

@@ -1,8 +1,8 @@
 // Backups view: the schedule and its state. A failing or overdue backup also shows as a banner on every view.
 
-import { call, get, readBytes, sendJson } from './api.js';
+import { call, conflict, find, readBytes, sendJson } from './api.js';
 import { confirm } from './confirm.js';
-import { attempt, buttons, form, open } from './dialog.js';
+import { attempt, buttons, changes, form, open, required } from './dialog.js';
 import { byId, el, field, select, setText } from './dom.js';
 import * as format from './format.js';
 import { pollWhileShown } from './report.js';
@@ -37,12 +37,27 @@ function durationField(label, ms) {
   return { node: field(label, amount, '', unit), read };
 }
 
+const loadSchedule = () => find(`${PATH}?timeout=6s`);
+
+/** The fields of a schedule that the form has. */
+function settingsOf(schedule) {
+  return Object.fromEntries(Object.keys(DEFAULTS).map((name) => [name, schedule[name] ?? 0]));
+}
+
+/** Opens the dialog for the schedule, or for a new one if `schedule` is null. */
 function edit(schedule) {
-  const location = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', class: 'code', value: schedule.location });
-  const fields = DURATIONS.map(([name, label]) => ({ name, ...durationField(label, schedule[name] ?? 0) }));
-  const send = () => sendJson('PUT', PATH, {
-    location: location.value.trim(), ...Object.fromEntries(fields.map(({ name, read }) => [name, read()])),
-  });
+  const shown = settingsOf(schedule ?? DEFAULTS);
+  const location = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', class: 'code', value: shown.location });
+  const fields = DURATIONS.map(([name, label]) => ({ name, ...durationField(label, shown[name]) }));
+  const send = async () => {
+    const entered = { location: required(location).trim(), ...Object.fromEntries(fields.map(({ name, read }) => [name, read()])) };
+
+    // The request replaces the whole schedule, so the changes are applied to the one that exists now.
+    const now = await loadSchedule();
+    if (now && !schedule) throw conflict('A schedule exists already. Close this dialog to see it.');
+    if (schedule && !now) throw conflict('The backups have been stopped meanwhile.');
+    return sendJson('PUT', PATH, { ...settingsOf(now ?? DEFAULTS), ...changes(shown, entered) });
+  };
   const feedback = el('div');
   const save = el('button', { type: 'submit', class: 'primary' }, 'Test and save');
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
@@ -71,23 +86,14 @@ function facts(schedule) {
   ].filter(Boolean).map(([label, text]) => el('div', {}, el('dt', {}, label), el('dd', {}, text)));
 }
 
-async function loadSchedule() {
-  try {
-    return await get(`${PATH}?timeout=6s`);
-  } catch (problem) {
-    if (problem.status === 404) return null;
-    throw problem;
-  }
-}
-
 function startBanner() {
   const banner = byId('backup-banner');
   const text = el('span', { class: 'problem-title' });
   banner.append(el('p', {}, text, ' ', el('a', { href: '#/backups' }, 'Show the schedule')));
-  listen(['cluster'], () => {
-    const { backups } = state.cluster;
+  listen(['cluster', 'health'], () => {
+    const backups = state.cluster?.backups;
     banner.hidden = !isBad(backups);
-    if (!banner.hidden) setText(text, summary(backups));
+    if (!banner.hidden) setText(text, `${summary(backups)}${state.problem ? ' (out of date)' : ''}`);
   });
 }
 
@@ -101,13 +107,13 @@ export function startBackups() {
       el('button', { type: 'button', class: 'danger', onclick: confirmStop }, 'Stop backups…')));
   const none = el('div', { class: 'panel', hidden: true }, el('h2', {}, 'No backups are scheduled'),
     el('p', {}, 'Replication protects against the loss of a node, but not against deleted or overwritten keys.'),
-    buttons(el('button', { type: 'button', class: 'primary', onclick: () => edit(DEFAULTS) }, 'Schedule backups…')));
+    buttons(el('button', { type: 'button', class: 'primary', onclick: () => edit(null) }, 'Schedule backups…')));
   listen(['cluster'], () => {
     const { backups } = state.cluster;
     setText(status, backups ? summary(backups) : '');
     status.className = isBad(backups) ? 'error-text' : { ok: 'good' }[backups?.state] ?? '';
   });
-  const { errorBox, reload } = pollWhileShown('backups', async () => {
+  const reload = pollWhileShown('backups', async () => {
     schedule = await loadSchedule();
     [scheduled.hidden, none.hidden] = [schedule === null, schedule !== null];
     if (schedule === null) return;
@@ -116,6 +122,6 @@ export function startBackups() {
   });
   const hint = el('p', { class: 'hint' }, 'To list the backups or restore one, use ', el('code', {}, 'quorate backup list'), ' and ',
     el('code', {}, 'quorate backup restore'), '.');
-  byId('view-backups').append(hint, errorBox, scheduled, none);
+  byId('view-backups').append(hint, scheduled, none);
   return reload;
 }

@@ -1,7 +1,6 @@
 // The error banner: reports that the serving node is unreachable or rejects requests, and links to the other nodes.
 
 import { byId, el } from './dom.js';
-import * as format from './format.js';
 import { consoleOf } from './nodes.js';
 import { outcomeText } from './problem.js';
 import { listen, refresh, state } from './state.js';
@@ -14,13 +13,11 @@ function otherConsoles() {
   return el('div', {}, el('p', {}, 'The other nodes serve this page too:'), el('ul', { class: 'links' }, ...links));
 }
 
-// For a problem with status 0, which means that no response arrived. `state.since` is when polls began to
-// fail.
+// For a problem with status 0, which means that no response arrived.
 function unreachableContent() {
-  const as = state.cluster ? ` Showing data as of ${format.clock(state.since)}.` : '';
   return [
     el('p', { class: 'problem-title' }, `▲ ${state.self === null ? 'This node' : `This node (${state.self})`} is unreachable`),
-    el('p', {}, `Retrying. The page recovers automatically when the node responds.${as}`),
+    el('p', {}, 'Retrying. The page recovers automatically when the node responds.'),
     otherConsoles(),
   ];
 }
@@ -31,7 +28,7 @@ function errorContent({ title, detail, status }) {
   return [
     el('p', { class: 'problem-title' }, `▲ ${title}`),
     el('p', {}, detail, ' ', outcomeText(state.problem)),
-    status === 401 || status === 403 ? token : again,
+    status === 401 ? token : again,
   ];
 }
 
@@ -40,7 +37,8 @@ export function startBanner() {
   const banner = byId('banner');
   let shown = '';
   listen(['health'], () => {
-    const { problem } = state;
+    // A token without the admin permission can still use the other views.
+    const problem = state.problem?.status === 403 ? null : state.problem;
     const now = problem ? `${problem.status} ${problem.title} ${problem.detail}` : '';
     if (now === shown) return;
     shown = now;

@@ -3,14 +3,15 @@
 // A `type` is an entry of `TYPES`, whose `unit` names an element in the singular and the plural. A cell is
 // a string (index, ID or score), bytes, or the field-value pairs of a stream entry.
 
+import { get } from './api.js';
 import { TYPES } from './collection_types.js';
 import { attempt, buttons, form, open } from './dialog.js';
 import { el, field, setText } from './dom.js';
 import { valueField } from './fields.js';
 import { problemBox } from './problem.js';
-import { executeIf, readAll, result } from './redis.js';
+import { database, executeIf, readAll, result } from './redis.js';
 import { table, textView } from './table.js';
-import { keyBytes, printable } from './value.js';
+import { keyBytes, printable, rawPath } from './value.js';
 
 /** Bytes of an element that the table shows. */
 const CELL_BYTES = 120;
@@ -19,6 +20,8 @@ const CELL_FIELDS_MAX = 8;
 const DIALOG_FIELDS_MAX = 100;
 /** Pages without a match that a search reads in a row before it stops and leaves the user to continue. */
 const EMPTY_STEPS_MAX = 20;
+/** Elements up to which a collection is read whole, for a token that may not read it in pages. */
+const WHOLE_ELEMENTS_MAX = 1000;
 
 function cellText(cell) {
   if (typeof cell === 'string') return cell;
@@ -107,15 +110,28 @@ function elementTable(type, target) {
   return table({ caption: 'Elements', columns, keyOf: ({ at }) => at, empty: '' });
 }
 
-/** Returns the editor for a key, as `describe` in key_details.js returns it. Calls `changed()` after each write. */
+// Outside the default namespace, Redis commands need the database number and the permission for SELECT. `GET` needs neither.
+async function wholeCollection(entry, denied) {
+  const json = JSON.stringify(await get(rawPath(entry.namespace, keyBytes(entry))), null, 2);
+  const text = el('textarea', { rows: 12, readonly: true, class: 'code' }, json);
+  return field('Elements', text, `Read-only, because your token may not run Redis commands here. ${denied.detail}`);
+}
+
+/**
+ * Returns the editor for a key, as `describe` in key_details.js returns it: its `node`, and `reload()`, which reads the
+ * current page again. Calls `changed()` after each write.
+ */
 export function collectionEditor(entry, changed) {
   const [type, key] = [TYPES[entry.type], keyBytes(entry)];
   /** The position of each page up to the current one. Scan cursors cannot be computed backwards. */
   let positions = [type.first];
   let [next, pattern, latestRequest] = [null, '*', 0];
+  // The positions of the latest request, which may not have been answered yet.
+  let [requested, db] = [positions, null];
+  const ownDatabase = async () => db ??= await database(entry.namespace);
   // What the dialogs need: `write` sends a conditional write to this key, and `done` reloads the page of
   // elements.
-  const target = { write: (change) => executeIf(entry.db, key, change), done: () => {
+  const target = { write: async (change) => executeIf(await ownDatabase(), key, change), done: () => {
     show(positions);
     changed();
   } };
@@ -127,7 +143,7 @@ export function collectionEditor(entry, changed) {
   async function readPage(position) {
     let page = { rows: [], next: position };
     for (let step = 0; step < EMPTY_STEPS_MAX && page.rows.length === 0 && page.next !== null; step += 1) {
-      const [reply] = await readAll(entry.db, [type.page(key, page.next, pattern)]);
+      const [reply] = await readAll(await ownDatabase(), [type.page(key, page.next, pattern)]);
       page = type.parse(result(reply), page.next);
     }
     return page;
@@ -135,6 +151,7 @@ export function collectionEditor(entry, changed) {
 
   async function show(wanted) {
     const request = latestRequest += 1;
+    requested = wanted;
     try {
       const page = await readPage(wanted.at(-1));
       if (request !== latestRequest) return;
@@ -145,7 +162,11 @@ export function collectionEditor(entry, changed) {
       setText(status, `Page ${positions.length}: ${page.rows.length} ${type.unit[page.rows.length === 1 ? 0 : 1]}${next === null ? '' : ', and more'}`);
       errorBox.replaceChildren();
     } catch (problem) {
-      if (request === latestRequest) errorBox.replaceChildren(problemBox(problem, () => show(wanted)));
+      const mayReadWhole = problem.status === 403 && entry.size <= WHOLE_ELEMENTS_MAX;
+      const whole = mayReadWhole && await wholeCollection(entry, problem).catch(() => null);
+      if (request !== latestRequest) return;
+      if (whole) node.replaceChildren(whole);
+      else errorBox.replaceChildren(problemBox(problem, () => show(wanted)));
     }
   }
 
@@ -156,9 +177,10 @@ export function collectionEditor(entry, changed) {
     if (typeof type.first === 'number' && !/^\d+$/.test(start)) setText(status, 'Enter a number that is 0 or more.');
     else show([start]);
   };
-  show(positions);
-  return el('div', { class: 'elements' },
+  const node = el('div', { class: 'elements' },
     form(go, el('div', { class: 'row' }, field(type.start ?? 'Pattern', where), el('button', { type: 'submit' }, 'Go'),
       el('button', { type: 'button', class: 'primary', onclick: () => addElement(type, target) }, `Add ${type.unit[0]}…`))),
     errorBox, list.node, el('div', { class: 'pager' }, back, forward, status));
+  show(positions);
+  return { node, reload: () => show(requested) };
 }

@@ -1,10 +1,11 @@
 // Confirmation dialog for cluster changes: shows the plan, a confirm button, and then progress.
 
 import { get } from './api.js';
-import { buttons, form, open } from './dialog.js';
+import { buttons, follow, form, open } from './dialog.js';
 import { el, field, setText } from './dom.js';
 import { problemBox } from './problem.js';
 import { refresh } from './state.js';
+import { keyed, textView } from './table.js';
 
 const POLL_INTERVAL_MS = 500;
 /** Consecutive polling failures after which the dialog stops tracking an operation. The operation itself continues. */
@@ -12,7 +13,8 @@ const FAILURES_MAX = 40;
 
 function planList(plan) {
   const items = el('ol', { class: 'plan', 'aria-live': 'polite' });
-  const update = () => items.replaceChildren(...plan().map((line) => el('li', {}, line)));
+  const lines = keyed(items, (line) => line, () => textView((line) => line, {}, 'li'));
+  const update = (problem = null) => lines([...plan(), ...(problem ? [`▲ This plan may be out of date: ${problem.detail || problem.title}`] : [])]);
   update();
   return { items, update };
 }
@@ -20,32 +22,36 @@ function planList(plan) {
 /**
  * Opens the dialog. `node` is an optional input control with the caption `label`. `plan()` returns the plan's lines and
  * `button()` the button text, both for the control's current value. `send()` makes the request. Without `send`, the
- * dialog only explains why the action is unavailable.
+ * dialog only explains why the action is unavailable. The plan is kept current until it is confirmed, and `load()` fetches
+ * what it needs beyond the shared state.
  */
-export function confirm({ title, plan, node = null, label = 'Node', button = null, send = null, danger = false }) {
+export function confirm({ title, plan, node = null, label = 'Node', button = null, send = null, load = () => {}, danger = false }) {
   const { items, update } = planList(plan);
   const feedback = el('div', { class: 'feedback' });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, send ? 'Cancel' : 'Close');
   const submitButton = send && el('button', { type: 'submit', class: danger ? 'danger' : 'primary' }, button());
-  let isOpen = true;
   const submit = async () => {
+    following.stop();
     submitButton.disabled = true;
     if (node) node.disabled = true;
     feedback.replaceChildren(el('p', { role: 'status' }, 'Waiting for the response…'));
-    const done = await execute(send, feedback, () => isOpen);
+    const done = await execute(send, feedback, () => dialog.node.open);
     refresh();
+    if (!done) following = followPlan();
     if (node) node.disabled = done;
     submitButton.disabled = done;
     submitButton.hidden = done;
     setText(cancel, 'Close');
-    if (isOpen) cancel.focus();
+    if (dialog.node.open) cancel.focus();
   };
   node?.addEventListener('change', () => {
     update();
     setText(submitButton, button());
   });
   const content = form(submit, node && field(label, node), el('h3', {}, 'Plan'), items, feedback, buttons(cancel, submitButton));
-  const dialog = open(title, [content], { closed: () => { isOpen = false; } });
+  const dialog = open(title, [content]);
+  const followPlan = () => follow(dialog, load, ({ problem }) => update(problem));
+  let following = followPlan();
   (node ?? cancel).focus();
 }
 

@@ -1,9 +1,13 @@
 // Modal dialogs built on `<dialog>`. The browser traps focus, closes on Escape and restores focus afterwards.
 
-import { Problem } from './api.js';
+import { invalid } from './api.js';
 import { el, newId } from './dom.js';
+import { Poll } from './poll.js';
 import { problemBox } from './problem.js';
 import { refresh } from './state.js';
+import { isBlank } from './value.js';
+
+const FOLLOW_EVERY_MS = 1000;
 
 /** Opens a dialog with a title; `close()` ends it, `closed` is called however that happens. */
 export function open(title, children, { closed = () => {}, wide = false } = {}) {
@@ -16,6 +20,28 @@ export function open(title, children, { closed = () => {}, wide = false } = {}) 
   document.body.append(node);
   node.showModal();
   return { node, heading, close: () => node.close() };
+}
+
+/**
+ * Calls `load()` now and repeatedly, and `settled(poll)` after each call, until the dialog closes. Returns the `Poll`.
+ */
+export function follow(dialog, load, settled) {
+  const poll = new Poll(load, FOLLOW_EVERY_MS, { settled });
+  dialog.node.addEventListener('close', () => poll.stop());
+  if (dialog.node.open) poll.now();
+  else poll.stop();
+  return poll;
+}
+
+/** Returns the text of a labelled input, or throws if it is blank. */
+export function required(input) {
+  if (isBlank(input.value)) throw invalid(`The field “${input.labels[0].textContent}” is blank. Fill it in.`);
+  return input.value;
+}
+
+/** Returns the fields of a form that the user has changed. Sending the others would undo what someone else has set. */
+export function changes(before, after) {
+  return Object.fromEntries(Object.entries(after).filter(([name, value]) => value !== before[name]));
 }
 
 /** A row of buttons. By convention, cancel comes first and the primary action last. */
@@ -35,8 +61,7 @@ export function attempt(feedback, button, send, done) {
       done(await send());
       refresh();
     } catch (error) {
-      const problem = error instanceof Problem ? error : new Problem(0, { title: 'This cannot be sent', detail: error.message });
-      feedback.replaceChildren(problemBox(problem));
+      feedback.replaceChildren(problemBox(error));
     }
     button.disabled = false;
   };

@@ -1,76 +1,61 @@
-// Dialogs to create, view, edit and delete a key. Writes to a string are conditional on the version that
-// was read, so concurrent updates are not overwritten. Strings use the raw API, so bytes round-trip
-// exactly. Collections are in collection.js. An entry has a `type` only if it is a collection. Its `tag` is
-// its ETag (the version), and its `tags` are the labels by which clients invalidate keys. A lock cannot be
-// edited, because another owner, token or expiry time would break its mutual exclusion.
+// Dialogs to create, view, edit and delete a key. They write through shown_key.js, so they never change a key that has
+// replaced the one shown. Collections are in collection.js. An entry has a `type` only if it is a collection. A lock
+// cannot be edited, because another owner, token or expiry time would break its mutual exclusion.
 
-import { call, Problem, readBytes } from './api.js';
+import { call, Problem } from './api.js';
 import { collectionEditor, elementInputs } from './collection.js';
 import { TYPES } from './collection_types.js';
-import { attempt, buttons, form, open } from './dialog.js';
+import { attempt, buttons, follow, form, open, required } from './dialog.js';
 import { el, field, select, setText } from './dom.js';
 import * as format from './format.js';
-import { describe, sizeText, tagList } from './key_details.js';
+import { sizeText, tagList } from './key_details.js';
 import { problemBox } from './problem.js';
-import { expiryField, valueField } from './fields.js';
-import { database, execute, executeIf } from './redis.js';
-import { keyBytes, keyText, lockOf, rawPath } from './value.js';
-
-// How often the countdown to a key's expiry is redrawn.
-const COUNT_EVERY_MS = 1000;
-
-async function read(path) {
-  const { headers, body } = await call('GET', path, { read: readBytes });
-  // Only a collection has this header.
-  if (headers.has('X-Quorate-Type')) throw new Error('The type of the key has just changed.');
-  const ttl = /ttl=(\d+)/.exec(headers.get('Cache-Status') ?? '');
-  return {
-    bytes: body,
-    mediaType: headers.get('Content-Type') ?? 'application/octet-stream',
-    tag: headers.get('ETag'),
-    group: headers.get('X-Quorate-Group'),
-    expiresAtMs: ttl ? Date.now() + Number(ttl[1]) * 1000 : null,
-  };
-}
+import { keyExpiryField, valueField } from './fields.js';
+import { database, executeIf } from './redis.js';
+import { deleteKey, isSameVersion, readKey, reread, writeKey, writeValue } from './shown_key.js';
+import { keyBytes, keyText, rawPath } from './value.js';
 
 function details(entry) {
-  const expires = el('dd');
-  const count = () => setText(expires, entry.expiresAtMs === null ? 'never' : format.left(entry.expiresAtMs - Date.now()));
-  count();
-  const detailRow = (name, value) => el('div', {}, el('dt', {}, name), value instanceof Node ? value : el('dd', {}, value));
-  if (entry.lock) {
-    const rows = [['Type', 'lock'], ['Owner', entry.lock.owner], ['Fencing token', entry.lock.fence], ['Expires in', expires], ['Group', entry.group]];
-    return { node: el('dl', { class: 'facts lock' }, ...rows.map(([name, value]) => detailRow(name, value))), count };
-  }
-
-  const node = el('dl', { class: 'facts' },
-    detailRow('Version', entry.tag.replaceAll('"', '')), detailRow('Group', entry.group), detailRow('Expires in', expires),
-    detailRow('Size', entry.type ? sizeText(entry) : format.bytes(entry.bytes.length)),
-    entry.type ? detailRow('Type', entry.type) : detailRow('Media type', entry.mediaType),
-    entry.tags?.length ? detailRow('Tags', el('dd', {}, ...tagList(entry.tags))) : null);
-  return { node, count };
+  const expires = ['Expires in', format.left(entry.expiresAtMs === null ? null : entry.expiresAtMs - Date.now())];
+  if (entry.lock) return [['Type', 'lock'], ['Owner', entry.lock.owner], ['Fencing token', entry.lock.fence], expires, ['Group', entry.group]];
+  return [
+    ['Version', JSON.stringify(entry.version)], ['Group', entry.group], expires, ['Size', sizeText(entry)],
+    entry.type ? ['Type', entry.type] : ['Media type', entry.mediaType],
+    ...(entry.tags?.length ? [['Tags', ...tagList(entry.tags)]] : []),
+  ];
 }
 
-function put(path, condition, { bytes, mediaType }, ttlMs) {
-  const query = new URLSearchParams();
-  if (ttlMs !== null) query.set('ttl', `${ttlMs}ms`);
-  if ('If-Match' in condition) query.set('keep_tags', 'true');
-  return call('PUT', `${path}?${query}`, { headers: { ...condition, 'Content-Type': mediaType }, body: bytes });
+/** The facts of a key. `update(entry)` replaces only those that differ, so that selected text stays selected. */
+function factList(first) {
+  const node = el('dl', { class: first.lock ? 'facts lock' : 'facts' });
+  const update = (entry) => {
+    const rows = details(entry).map(([name, ...value]) => el('div', {}, el('dt', {}, name), el('dd', {}, ...value)));
+    if (rows.length !== node.children.length) node.replaceChildren(...rows);
+    else rows.forEach((row, at) => row.isEqualNode(node.children[at]) || node.children[at].replaceWith(row));
+  };
+  update(first);
+  return { node, update };
 }
 
-/** Saves an edit. If only the expiry was edited, the value is not written, so its media type and tags stay as they are. */
-function saveEdit(path, condition, value, expiry) {
+function createString(path, { bytes, mediaType }, ttlMs) {
+  const headers = { 'If-None-Match': '*', 'Content-Type': mediaType };
+  return call('PUT', ttlMs === null ? path : `${path}?ttl=${ttlMs}ms`, { headers, body: bytes });
+}
+
+/**
+ * Saves what the user has changed. `value` is null for a collection. If only the expiry was edited, the value is not
+ * written, so its media type stays as it is.
+ */
+async function saveEdit(entry, value, expiry) {
   const ttlMs = expiry.read();
-  if (value.isEdited()) return put(path, condition, value.read(), ttlMs);
-  const body = JSON.stringify(ttlMs === null ? { op: 'persist' } : { op: 'touch', ttl_ms: ttlMs });
-  const headers = { ...condition, 'Content-Type': 'application/json' };
-  return call('PATCH', path.replace('/v1/raw/', '/v1/kv/'), { headers, body });
+  if (value?.isEdited()) await writeValue(entry, value.read(), ttlMs);
+  else if (ttlMs !== undefined) await writeKey(entry, ttlMs === null ? { op: 'persist' } : { op: 'touch', ttl_ms: ttlMs });
 }
 
 /** Opens the dialog for a new key. Calls `changed()` once the key is created. */
 export function newEntry(namespace, prefix, changed) {
   const key = el('input', { type: 'text', value: prefix, autocomplete: 'off', spellcheck: 'false' });
-  const [value, expiry, feedback] = [valueField(), expiryField(null), el('div')];
+  const [value, expiry, feedback] = [valueField(), keyExpiryField(namespace, null), el('div')];
   const save = el('button', { type: 'submit', class: 'primary' }, 'Create');
   const type = select([['string', 'String'], ...Object.entries(TYPES).map(([name, { label }]) => [name, label])], 'string');
   const inputs = el('div', {}, value.node);
@@ -80,8 +65,8 @@ export function newEntry(namespace, prefix, changed) {
     inputs.replaceChildren((element ?? value).node);
   });
   const send = async () => {
-    const [name, ttlMs] = [keyBytes({ key: key.value }), expiry.read()];
-    if (element === null) return put(rawPath(namespace, name), { 'If-None-Match': '*' }, value.read(), ttlMs);
+    const [name, ttlMs] = [keyBytes({ key: required(key) }), expiry.read()];
+    if (element === null) return createString(rawPath(namespace, name), value.read(), ttlMs);
     const commands = [...TYPES[type.value].add(element.read()).commands, ...(ttlMs === null ? [] : [['PEXPIRE', ttlMs]])];
     return executeIf(await database(namespace), name, { check: ['EXISTS'], expected: 0, commands, conflict: 'This key exists already.' });
   };
@@ -95,119 +80,86 @@ export function newEntry(namespace, prefix, changed) {
   key.focus();
 }
 
-/** Shows an entry that a scan found. */
+/** Shows an entry that a scan found, and follows it while the dialog is open. */
 export function editEntry(namespace, row, changed) {
   const content = el('div', {}, el('p', { role: 'status' }, 'Reading…'));
-  let timer = null;
-  const dialog = open(keyText(row), [content], { wide: true, closed: () => clearInterval(timer) });
-  const facts = el('div');
-  const showDetails = (entry) => {
-    const shown = details(entry);
-    clearInterval(timer);
-    if (dialog.node.open) timer = setInterval(shown.count, COUNT_EVERY_MS);
-    facts.replaceChildren(shown.node);
-  };
+  const dialog = open(keyText(row), [content], { wide: true });
+  let following = null;
   const load = async () => {
     try {
-      const found = await describeOne(namespace, row);
-      if (found.type) {
-        showDetails(found);
-        const reloadDetails = async () => showDetails(await describeOne(namespace, row));
-        content.replaceChildren(facts, collectionForm(found, { dialog, changed, load, reloadDetails }));
-      } else {
-        const path = rawPath(namespace, keyBytes(row));
-        const entry = { ...await read(path), tags: found.tags };
-        entry.lock = lockOf(row, entry.bytes);
-        showDetails(entry);
-        content.replaceChildren(facts, (entry.lock ? lockButtons : editor)(path, entry, row, { dialog, changed, load }));
-      }
+      show(await readKey(namespace, row));
       dialog.heading.focus();
     } catch (error) {
       const problem = error instanceof Problem ? error : new Problem(0, { title: 'This cannot be read', detail: error.message });
       const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
+      following?.stop();
       content.replaceChildren(problemBox(problem, load), buttons(close));
     }
+  };
+
+  // A key that has been replaced is only reported. Showing its successor could make the user delete that by mistake.
+  const show = (entry) => {
+    const [facts, notice] = [factList(entry), el('p', { class: 'warning', role: 'status' })];
+    const elements = entry.type ? collectionEditor(entry, () => {
+      changed();
+      following.now();
+    }) : null;
+    const body = el('div', {}, facts.node, elements?.node);
+    content.replaceChildren(notice, body, editor(entry, { dialog, changed, load }));
+
+    let latest = entry;
+    const update = async () => {
+      const now = await reread(latest);
+      if (!isSameVersion(now, latest)) elements?.reload();
+      latest = now;
+      facts.update(now);
+    };
+    following?.stop();
+    following = follow(dialog, update, ({ problem }) => {
+      setText(notice, problem ? `▲ Out of date. ${problem.detail || problem.title}` : '');
+      body.classList.toggle('old', problem !== null);
+    });
   };
   load();
 }
 
-async function describeOne(namespace, row) {
-  const [found] = await describe(namespace, [row]);
-  if (found === null) throw new Problem(404, { title: 'No such key', detail: 'The key does not exist or has expired.' });
-  if (found.problem) throw found.problem;
-  return { ...found, tag: String(found.version) };
-}
-
-// Changing a collection's TTL and deleting it are unconditional. The version of a busy collection changes all the time,
-// so a condition on it would keep failing.
-function collectionForm(entry, { dialog, changed, load, reloadDetails }) {
-  const [key, expiry, feedback] = [keyBytes(entry), expiryField(entry.expiresAtMs), el('div')];
-  const elements = collectionEditor(entry, () => {
+function editor(entry, { dialog, changed, load }) {
+  const remove = () => confirmDelete(entry, () => {
+    dialog.close();
     changed();
-    // If the last element was removed, the key is gone, which a full load reports.
-    reloadDetails().catch(load);
   });
-  const save = el('button', { type: 'submit' }, 'Save the expiry');
-  const send = () => {
-    const ttlMs = expiry.read();
-    return execute(entry.db, ttlMs === null ? ['PERSIST', key] : ['PEXPIRE', key, ttlMs]);
-  };
-  const saved = () => {
+  const common = [
+    el('button', { type: 'button', onclick: () => dialog.close() }, 'Close'),
+    el('button', { type: 'button', onclick: load }, 'Reload'),
+    el('button', { type: 'button', class: 'danger', onclick: remove }, 'Delete…'),
+  ];
+  if (entry.lock) return buttons(...common);
+
+  const [value, expiry, feedback] = [entry.type ? null : valueField(entry), keyExpiryField(entry.namespace, entry), el('div')];
+  const save = value ? el('button', { type: 'submit', class: 'primary', disabled: value.readOnly }, 'Save')
+    : el('button', { type: 'submit' }, 'Save the expiry');
+  const submit = attempt(feedback, save, () => saveEdit(entry, value, expiry), () => {
     changed();
     load();
-  };
-  const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
-  remove.addEventListener('click', () => confirmDelete(entry, ' and all its elements are deleted.', () => execute(entry.db, ['UNLINK', key]), () => {
-    dialog.close();
-    changed();
-  }));
-  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
-  const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
-  return el('div', {}, elements, form(attempt(feedback, save, send, saved), expiry.node, feedback, buttons(close, reload, remove, save)));
+  });
+  return form(submit, value?.node, expiry.node, feedback, buttons(...common, save));
 }
 
-function editor(path, entry, row, { dialog, changed, load }) {
-  const [value, expiry, feedback] = [valueField(entry), expiryField(entry.expiresAtMs), el('div')];
-  const condition = { 'If-Match': entry.tag };
-  const save = el('button', { type: 'submit', class: 'primary', disabled: value.readOnly }, 'Save');
-  const saved = () => {
-    changed();
-    load();
-  };
-  const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
-  const effect = ` and its value are deleted, if it still has version ${entry.tag.replaceAll('"', '')}.`;
-  remove.addEventListener('click', () => confirmDelete(row, effect, () => call('DELETE', path, { headers: condition }), () => {
-    dialog.close();
-    changed();
-  }));
-  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
-  const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
-  return form(attempt(feedback, save, () => saveEdit(path, condition, value, expiry), saved),
-    value.node, expiry.node, feedback, buttons(close, reload, remove, save));
+function deletionEffect({ type, lock }) {
+  if (!lock) return type ? ' and all its elements are deleted, unless it has been replaced.' : ' is deleted, if it still has the value shown.';
+  return ` is deleted, if ${lock.owner} still holds it with the token ${lock.fence}. Another client can then acquire the lock while its owner is still working.`;
 }
 
-function lockButtons(path, entry, row, { dialog, changed, load }) {
-  const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
-  const effect = ' is deleted, if it has not changed. Another client can then acquire the lock while its owner is still working.';
-  remove.addEventListener('click', () => confirmDelete(row, effect, () => call('DELETE', path, { headers: { 'If-Match': entry.tag } }), () => {
-    dialog.close();
-    changed();
-  }));
-  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
-  const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
-  return buttons(close, reload, remove);
-}
-
-function confirmDelete(row, effect, send, done) {
+function confirmDelete(entry, done) {
   const feedback = el('div');
   const submitButton = el('button', { type: 'submit', class: 'danger' }, 'Delete the key');
-  const submit = attempt(feedback, submitButton, send, () => {
+  const submit = attempt(feedback, submitButton, () => deleteKey(entry), () => {
     dialog.close();
     done();
   });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
   const dialog = open('Delete this key?', [form(submit,
-    el('p', {}, 'The key ', el('code', {}, keyText(row)), effect),
+    el('p', {}, 'The key ', el('code', {}, keyText(entry)), deletionEffect(entry)),
     feedback, buttons(cancel, submitButton))]);
   cancel.focus();
 }

@@ -1,5 +1,6 @@
 // The two composite form fields of an entry: its value, in a choice of formats, and its TTL.
 
+import { find, namespaceSegment } from './api.js';
 import { el, field, select, setText } from './dom.js';
 import * as format from './format.js';
 import { KINDS, kindOf, toBytes, toText } from './value.js';
@@ -61,17 +62,64 @@ function firstKind(mediaType, bytes) {
   }
 }
 
-/** A time to live. `read()` returns it in milliseconds, or null for never. */
-export function expiryField(expiresAtMs) {
-  const leftS = expiresAtMs === null ? null : Math.max(1, Math.round((expiresAtMs - Date.now()) / 1000));
+/**
+ * A time to live. `read()` returns it in milliseconds, or null for never. For an existing key, it returns undefined until
+ * the user changes the field. `effect(ttlMs)` says what a save does with that result, and `explain()` shows it anew.
+ */
+export function expiryField(entry, effect) {
+  const leftS = entry?.expiresAtMs ? Math.max(1, Math.round((entry.expiresAtMs - Date.now()) / 1000)) : null;
   const amount = el('input', { type: 'number', min: 1, step: 1, inputmode: 'numeric', value: leftS });
   const unit = select(UNITS_MS, '1000', { 'aria-label': 'Unit of the time to live' });
-  const hint = leftS === null ? 'Leave empty for no expiry.' : 'Remaining TTL, counted from when you save. Leave empty for no expiry.';
+  const node = field('Expires after', amount, effect(entry ? undefined : null), unit);
+
+  let isKept = entry !== null;
   const read = () => {
+    if (isKept) return undefined;
     if (amount.value === '' && !amount.validity.badInput) return null;
     const ms = Number(amount.value) * Number(unit.value);
     if (amount.validity.badInput || !Number.isInteger(ms) || ms < 1) throw new Error('The time to live must be a positive integer.');
     return ms;
   };
-  return { node: field('Expires after', amount, hint, unit), read };
+  const explain = () => {
+    const hint = node.querySelector('.hint');
+    try {
+      setText(hint, effect(read()));
+    } catch (error) {
+      setText(hint, error.message);
+    }
+  };
+  const edited = () => {
+    isKept = false;
+    explain();
+  };
+  amount.addEventListener('input', edited);
+  unit.addEventListener('change', edited);
+  return { node, read, explain };
+}
+
+// `settings` are those of the key's namespace, or null while they are unknown, as they are without the admin permission.
+function expiryEffect(entry, ttlMs, settings) {
+  const maxMs = settings?.ttl_max_ms;
+  const limit = maxMs ? ` The namespace limits every TTL to ${format.left(maxMs)}.` : '';
+  const policy = settings ? limit : ' The namespace’s maximum TTL applies, if it has one.';
+
+  if (ttlMs === undefined) return `The key keeps its expiry${entry.expiresAtMs === null ? ': never.' : '. Empty this field for no expiry.'}${policy}`;
+  if (ttlMs !== null) return `The key expires ${format.left(ttlMs)} after you save.${policy}`;
+  if (entry === null && settings === null) return `The key gets the namespace’s default TTL, if there is one.${policy}`;
+  if (entry === null && settings.default_ttl_ms) return `The key gets the namespace’s default TTL of ${format.left(settings.default_ttl_ms)}.${policy}`;
+  return maxMs ? `The key gets the namespace’s maximum TTL of ${format.left(maxMs)}.` : `The key will not expire.${policy}`;
+}
+
+/** The time to live of a key, or of a new one if `entry` is null, explained by the TTL policy of its namespace. */
+export function keyExpiryField(namespace, entry) {
+  let settings = null;
+  const expiry = expiryField(entry, (ttlMs) => expiryEffect(entry, ttlMs, settings));
+  const load = async () => {
+    // A numbered database is not found until it has keys or settings.
+    settings = (await find(`/v1/namespaces/${namespaceSegment(namespace)}`))?.settings ?? {};
+    expiry.explain();
+  };
+  // Without the settings, the explanation is less precise, but still true.
+  load().catch(() => {});
+  return expiry;
 }

@@ -6,13 +6,14 @@ import * as format from './format.js';
 import { problemBox } from './problem.js';
 import { pollWhileShown } from './report.js';
 import { table, textView } from './table.js';
+import { keyText } from './value.js';
 
 const TOP = 20;
 /** How long the cluster may search for big keys, in seconds. */
 const SEARCH_S = 20;
 
 const IDENTITY = [
-  { title: 'Key', header: true, make: () => textView(({ key }) => key, { class: 'key-name' }) },
+  { title: 'Key', header: true, make: () => textView(({ key }) => keyText({ key }), { class: 'key-name' }) },
   { title: 'Namespace', text: ({ ns }) => ns },
   { title: 'Type', text: ({ type }) => type },
   { title: 'Group', number: true, text: ({ group }) => group },
@@ -62,8 +63,8 @@ function bigKeys() {
 /** Builds the view. Returns a function that reloads it. */
 export function startHotKeys() {
   const hot = report('Hot keys', [...IDENTITY, ...ACCESSES, ...SIZE], 'No key was accessed often in the last minutes.');
-  const { errorBox, reload } = pollWhileShown('hot-keys', async () => hot.update(await get(`/v1/cluster/hot-keys?top=${TOP}&timeout=6s`)));
+  const reload = pollWhileShown('hot-keys', async () => hot.update(await get(`/v1/cluster/hot-keys?top=${TOP}&timeout=6s`)));
   const hint = el('p', { class: 'hint' }, 'The keys with the most recent reads and writes. The counts are estimates, and halve every minute.');
-  byId('view-hot-keys').append(hint, errorBox, hot.node, bigKeys());
+  byId('view-hot-keys').append(hint, hot.node, bigKeys());
   return reload;
 }

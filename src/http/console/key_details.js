@@ -5,7 +5,7 @@ import { Problem, sendJson } from './api.js';
 import { TYPES } from './collection_types.js';
 import { el } from './dom.js';
 import * as format from './format.js';
-import { database, withoutOutcome } from './redis.js';
+import { withoutOutcome } from './redis.js';
 import { decodeBase64, lockOf, printable } from './value.js';
 
 /** Bytes of a string that the list shows. */
@@ -21,16 +21,15 @@ export async function describe(namespace, keys) {
   // A key has either `key` or, if it is not valid UTF-8, `key_b64`.
   const names = keys.map(({ key, key_b64: encoded }) => ({ key, key_b64: encoded }));
   const operations = names.map((name) => ({ op: 'get', ns: namespace, ...name }));
-  const [db, { results }] = await Promise.all([database(namespace),
-    sendJson('POST', '/v1/batch?preview=true', { operations }).catch(withoutOutcome)]);
+  const { results } = await sendJson('POST', '/v1/batch?preview=true', { operations }).catch(withoutOutcome);
   return results.map((found, at) => {
-    const name = { ...names[at], namespace, db };
+    const name = { ...names[at], namespace };
     if (found.status !== 200) return found.status === 404 ? null : { ...name, problem: new Problem(found.status, found) };
-    const { type, tags, version, group, size, expires_in_ms: leftMs } = found;
+    const { type, tags, version, group, size, created_ms: createdMs, expires_in_ms: leftMs } = found;
     const bytes = type ? null : decodeBase64(found.preview_b64);
     const lock = bytes?.length === size ? lockOf(name, bytes) : null;
     const preview = lock ? `token ${lock.fence}, owner ${lock.owner}` : bytes && printable(bytes, PREVIEW_BYTES);
-    return { ...name, type, tags, version, group, size, lock, preview, expiresAtMs: leftMs === null ? null : Date.now() + leftMs };
+    return { ...name, type, tags, version, group, size, lock, preview, createdMs, expiresAtMs: leftMs === null ? null : Date.now() + leftMs };
   });
 }
 

@@ -1,7 +1,7 @@
 // A tree of key prefixes, split at ":" and "/". Keys are not stored in order, so the tree is built from the names that a
 // scan has returned so far, and its counts are lower bounds until the scan is complete.
 
-import { get } from './api.js';
+import { get, namespaceSegment } from './api.js';
 import { el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
 
@@ -61,7 +61,7 @@ export function keyTree(choose) {
     let text;
     try {
       const query = new URLSearchParams({ prefix: own.root.prefix, limit: STEP_KEYS, values: false, ...(own.cursor && { cursor: own.cursor }) });
-      const { entries, cursor } = await get(`/v1/kv/${encodeURIComponent(own.namespace)}?${query}`);
+      const { entries, cursor } = await get(`/v1/kv/${namespaceSegment(own.namespace)}?${query}`);
       // A binary key counts for the root only.
       for (const { key } of entries) insert(own.root, key ?? '');
       own.cursor = cursor;

@@ -1,11 +1,11 @@
 // Namespaces view: usage, quotas and settings of each namespace.
 
-import { get, sendJson } from './api.js';
+import { conflict, find, get, namespaceSegment, sendJson } from './api.js';
 import { confirm } from './confirm.js';
-import { attempt, buttons, form, open } from './dialog.js';
+import { attempt, buttons, changes, form, open, required } from './dialog.js';
 import { byId, el, field, select, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
-import { problemBox } from './problem.js';
+import { pollWhileShown } from './report.js';
 import { table } from './table.js';
 
 const EVICTIONS = ['volatile-s3-fifo', 'volatile-lru', 'volatile-lfu', 'volatile-ttl', 's3-fifo', 'lru', 'lfu', 'none'];
@@ -26,7 +26,7 @@ const NUMBERS = [
   ['compress_min_bytes', 'Compression threshold, bytes', (bytes) => `compressed from ${format.bytes(bytes)}`],
 ];
 
-const path = (name) => `/v1/namespaces/${encodeURIComponent(name)}`;
+const path = (name) => `/v1/namespaces/${namespaceSegment(name)}`;
 const usageOf = (used, quota) => (quota === undefined ? used : `${used} of ${quota}`);
 
 function otherSettings({ settings }) {
@@ -44,10 +44,10 @@ function nameCell() {
   } };
 }
 
-function actionsCell(changed) {
+function actionsCell() {
   let row = null;
-  const change = el('button', { type: 'button', class: 'quiet', onclick: () => edit(row, changed) }, 'Change…');
-  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => confirmDelete(row, changed) }, 'Delete…');
+  const change = el('button', { type: 'button', class: 'quiet', onclick: () => edit(row) }, 'Change…');
+  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => confirmDelete(row) }, 'Delete…');
   return { node: el('span', {}, change, remove), update: (item) => {
     row = item;
     remove.hidden = item.name === 'default';
@@ -56,7 +56,7 @@ function actionsCell(changed) {
   } };
 }
 
-const columns = (changed) => [
+const COLUMNS = [
   { title: 'Namespace', header: true, make: nameCell },
   { title: 'DB', number: true, text: ({ db }) => String(db) },
   { title: 'Keys', number: true, text: ({ keys, settings }) =>
@@ -66,11 +66,30 @@ const columns = (changed) => [
   { title: 'With TTL', number: true, text: ({ expiring }) => format.count(expiring) },
   { title: 'Eviction', text: ({ eviction }) => eviction },
   { title: 'Other settings', text: otherSettings },
-  { title: 'Settings', make: () => actionsCell(changed) },
+  { title: 'Settings', make: actionsCell },
 ];
 
+/** Reads a namespace again. Throws if it has been deleted, even if another one has its name now. */
+async function reread({ name, db }) {
+  const now = await find(path(name));
+  if (now?.db !== db) throw conflict(`The namespace ${name} has been deleted meanwhile.`);
+  return now;
+}
+
+// A request by name could create the namespace again, or reach its successor. One by database number cannot.
+async function sendTo(row, method, body) {
+  await reread(row);
+  return sendJson(method, path(String(row.db)), body);
+}
+
+// `PATCH` erases nothing, even if someone else creates the namespace between the two requests.
+async function create(name, settings) {
+  if (await find(path(name))) throw conflict(`The namespace ${name} exists already.`);
+  return sendJson('PATCH', path(name), settings);
+}
+
 /** Opens the settings dialog for a namespace, or for a new one if `row` is null. */
-function edit(row, changed) {
+function edit(row) {
   const settings = row?.settings ?? {};
   const name = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
   const options = [['', 'as in default'], ...EVICTIONS.map((eviction) => [eviction, eviction])];
@@ -81,62 +100,48 @@ function edit(row, changed) {
     return { setting, input, node: field(label, input) };
   });
   const events = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', value: settings.key_events ?? '' });
-  const readSettings = () => {
-    const numbers = inputs.filter(({ input }) => input.value !== '' || input.validity.badInput);
-    const invalid = numbers.find(({ input }) => !input.validity.valid);
-    if (invalid) throw new Error(`${invalid.setting} must be a positive integer.`);
-    const all = numbers.map(({ setting, input }) => [setting, Number(input.value)]);
-    const texts = { eviction: eviction.value, replication_mode: replication.value, key_events: events.value };
-    const given = Object.entries(texts).filter(([, text]) => text !== '');
-    // The request replaces all settings. The loader, which fetches missing keys from an origin, has no
-    // field here because it is configured with the CLI, so preserve it.
-    const loader = settings.loader ? [['loader', settings.loader]] : [];
-    return Object.fromEntries([...given, ...all, ...loader]);
+  // An empty field is null, which clears its setting.
+  const read = () => ({
+    eviction: eviction.value || null, replication_mode: replication.value || null, key_events: events.value || null,
+    ...Object.fromEntries(inputs.map(({ setting, input }) => [setting, input.value === '' ? null : Number(input.value)])),
+  });
+  const shown = read();
+  const send = () => {
+    const wrong = inputs.find(({ input }) => !input.validity.valid);
+    if (wrong) throw new Error(`${wrong.setting} must be a positive integer.`);
+    const changed = changes(shown, read());
+    return row ? sendTo(row, 'PATCH', changed) : create(required(name).trim(), changed);
   };
   const feedback = el('div');
   const save = el('button', { type: 'submit', class: 'primary' }, row ? 'Save' : 'Create');
-  const submit = attempt(feedback, save, () => sendJson('PUT', path(row?.name ?? name.value), readSettings()), () => {
-    dialog.close();
-    changed();
-  });
+  const submit = attempt(feedback, save, send, () => dialog.close());
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
   const hint = el('p', { class: 'hint' }, 'Leave a field empty for no limit.');
   const content = form(submit, row ? null : field('Name', name), field('Eviction', eviction), hint,
     ...inputs.map(({ node }) => node), field('Keyspace events, such as KEx', events),
     field('Replication mode', replication), feedback, buttons(cancel, save));
-  const dialog = open(row ? `Settings of ${row.name}` : 'New namespace', [content], { wide: true, closed: changed });
+  const dialog = open(row ? `Settings of ${row.name}` : 'New namespace', [content], { wide: true });
   (row ? eviction : name).focus();
 }
 
-function confirmDelete({ name, keys }, changed) {
+function confirmDelete(row) {
+  let keys = null;
   return confirm({
-    title: `Delete the namespace ${name}`, danger: true,
-    plan: () => [`Its ${format.count(keys)} keys are deleted.`, 'Its settings and its name are removed.'],
-    button: () => `Delete ${name}`,
-    send: async () => {
-      const response = await sendJson('DELETE', path(name));
-      changed();
-      return response;
-    },
+    title: `Delete the namespace ${row.name}`, danger: true,
+    load: async () => { ({ keys } = await reread(row)); },
+    plan: () => [keys === null ? 'Its keys are deleted.' : `Its ${format.count(keys)} keys are deleted.`, 'Its settings and its name are removed.'],
+    button: () => `Delete ${row.name}`,
+    send: () => sendTo(row, 'DELETE'),
   });
 }
 
 /** Builds the view. Returns a function that reloads it. */
 export function startNamespaces() {
-  const errorBox = el('div');
-  const reload = async () => {
-    try {
-      list.update((await get('/v1/namespaces')).namespaces);
-      errorBox.replaceChildren();
-    } catch (problem) {
-      errorBox.replaceChildren(problemBox(problem, reload));
-    }
-  };
-  const list = table({ caption: 'Namespaces', columns: columns(reload), keyOf: ({ name }) => name });
+  const list = table({ caption: 'Namespaces', columns: COLUMNS, keyOf: ({ name }) => name });
+  const reload = pollWhileShown('namespaces', async () => list.update((await get('/v1/namespaces?timeout=6s')).namespaces));
   byId('view-namespaces').append(
     el('p', { class: 'hint' }, 'Each namespace has its own keys and quotas. Redis clients reach it with SELECT and its DB number.'),
-    errorBox, list.node,
-    el('div', { class: 'buttons' }, el('button', { type: 'button', onclick: reload }, 'Refresh'),
-      el('button', { type: 'button', onclick: () => edit(null, reload) }, 'New namespace…')));
+    list.node,
+    buttons(el('button', { type: 'button', onclick: reload }, 'Refresh'), el('button', { type: 'button', onclick: () => edit(null) }, 'New namespace…')));
   return reload;
 }

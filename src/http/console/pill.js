@@ -11,6 +11,7 @@ export const HEALTH = { available: ['✓ available', 'active'], degraded: ['◆ 
  * Otherwise it shows the health of the whole cluster.
  */
 function health() {
+  if (state.problem?.status === 403) return ['health: needs the admin permission', null];
   if (state.problem) {
     // Status 0 means that no response arrived. `state.self` is this node's ID, once it is known.
     const problem = `▲ ${state.problem.status === 0 ? 'unreachable' : state.problem.title}`;

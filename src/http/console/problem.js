@@ -1,5 +1,6 @@
 // Renders API errors: title, detail, the outcome of the write, and whether a retry is safe.
 
+import { invalid, Problem } from './api.js';
 import { el } from './dom.js';
 
 const OUTCOMES = {
@@ -7,8 +8,12 @@ const OUTCOMES = {
   unknown: 'The change may have been applied. Check before you try again.',
 };
 
+/** Statuses that the same request would get again. */
+const FINAL = [403, 412];
+
 /** Describes the outcome of a failed write. Empty for reads. */
 export function outcomeText(problem) {
+  if (problem.outcome === 'not_applied' && FINAL.includes(problem.status)) return 'Nothing was changed.';
   return OUTCOMES[problem.outcome] ?? '';
 }
 
@@ -19,8 +24,12 @@ function details(problem) {
   return [problem.name, status, wait, problem.requestId && `request ${problem.requestId}`].filter(Boolean).join(' · ');
 }
 
-/** An error box that screen readers announce immediately. `retry`, if given, adds a retry button. */
-export function problemBox(problem, retry = null) {
+/**
+ * An error box that screen readers announce immediately. An error other than a `Problem` is that of an invalid input.
+ * `retry`, if given, adds a retry button.
+ */
+export function problemBox(error, retry = null) {
+  const problem = error instanceof Problem ? error : invalid(error.message);
   const again = retry && el('button', { type: 'button', onclick: retry }, 'Try again');
   const outcome = outcomeText(problem);
   return el('div', { class: 'problem', role: 'alert' },

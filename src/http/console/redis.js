@@ -1,6 +1,6 @@
 // Client for Redis commands over HTTP. An argument is text, a number or bytes, and bytes round-trip exactly.
 
-import { get, Problem, sendJson } from './api.js';
+import { conflict, get, namespaceSegment, Problem, sendJson } from './api.js';
 import { decodeBase64, encodeBase64, utf8 } from './value.js';
 
 function encode(argument) {
@@ -17,7 +17,7 @@ export async function database(namespace) {
   if (namespace === 'default') return 0;
   if (/^(0|[1-9]\d*)$/.test(namespace)) return Number(namespace);
   try {
-    return (await get(`/v1/namespaces/${encodeURIComponent(namespace)}`)).db;
+    return (await get(`/v1/namespaces/${namespaceSegment(namespace)}`)).db;
   } catch (problem) {
     if (problem.status === 403) problem.detail = 'Looking up a namespace by name needs the admin permission. Enter its database number.';
     throw problem;
@@ -27,8 +27,9 @@ export async function database(namespace) {
 /** Returns the result of a reply, or throws its error. */
 export function result(reply) {
   if (reply.error === undefined) return reply.result;
-  // There is no HTTP error status, hence the 0. An `UNKNOWN` error means that the write may have been
-  // applied.
+  // The response has no error status, so `NOPERM` gets the one that it has in the rest of the API. An `UNKNOWN` error
+  // means that the write may have been applied.
+  if (reply.error.startsWith('NOPERM ')) throw new Problem(403, { title: 'Your token may not do this', detail: reply.error });
   throw new Problem(0, { title: 'The command failed', detail: reply.error, outcome: reply.error.startsWith('UNKNOWN ') ? 'unknown' : null });
 }
 
@@ -38,6 +39,9 @@ function send(path, commands) {
 
 /** Executes read-only commands. Returns `{ result }` or `{ error }` for each. */
 export async function readAll(db, commands) {
+  // A request starts in database 0, and a token that may read need not have the permission for SELECT.
+  if (db === 0) return send('/v1/redis/pipeline', commands).catch(withoutOutcome);
+
   // The server refuses a SELECT that no command follows.
   const following = commands.length ? commands : [['PING']];
   const [selected, ...replies] = await send('/v1/redis/pipeline', [['SELECT', db], ...following]).catch(withoutOutcome);
@@ -63,7 +67,7 @@ export async function execute(db, command) {
  * Atomically executes `commands` on a key if the command `check` replies `expected`, and otherwise throws `conflict`.
  * Without `check` there is one command. Commands omit the key. All data is passed as arguments, never as script text.
  */
-export async function executeIf(db, key, { check, expected, commands, conflict }) {
+export async function executeIf(db, key, { check, expected, commands, conflict: detail }) {
   if (!check) return execute(db, [commands[0][0], key, ...commands[0].slice(1)]);
   const values = [];
   const argument = (value) => `ARGV[${values.push(value)}]`;
@@ -72,5 +76,5 @@ export async function executeIf(db, key, { check, expected, commands, conflict }
   const differs = expected === null ? 'found' : `not found or tostring(found) ~= ${argument(expected)}`;
   const script = `local found = ${call(check)} if ${differs} then return 0 end ${commands.map(call).join(' ')} return 1`;
   if (await execute(db, ['EVAL', script, 1, key, ...values]) === 1) return;
-  throw new Problem(0, { title: 'Precondition failed', detail: conflict, outcome: 'not_applied' });
+  throw conflict(detail);
 }

@@ -1,6 +1,7 @@
 // Routing by URL fragment. Navigation moves the focus to the view's heading, for keyboard and screen reader users.
 
 import { byId, setAttribute } from './dom.js';
+import { sessionSignal } from './token.js';
 
 const VIEWS = [...document.querySelectorAll('main > section')].map(({ id }) => id.replace('view-', ''));
 
@@ -24,8 +25,8 @@ function show(moved, changed) {
   if (moved && argument === '') window.scrollTo(0, 0);
 }
 
-/** Shows the view that the URL names, now and on every change, and then calls `changed(view, argument)`. */
+/** Shows the view that the URL names, now and on every change in this session, and then calls `changed(view, argument)`. */
 export function startRoute(changed) {
-  window.addEventListener('hashchange', () => show(true, changed));
+  window.addEventListener('hashchange', () => show(true, changed), { signal: sessionSignal() });
   show(false, changed);
 }

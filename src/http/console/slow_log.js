@@ -51,7 +51,7 @@ export function startSlowLog() {
     setText(more, matching.length > SHOWN_MAX ? `Showing the latest ${SHOWN_MAX} of ${format.count(matching.length)}.` : '');
   };
   const filter = el('input', { type: 'search', autocomplete: 'off', spellcheck: 'false', oninput: show });
-  const { errorBox, reload } = pollWhileShown('slow-log', async () => {
+  const reload = pollWhileShown('slow-log', async () => {
     // The default reader keeps a number such as 12.0 as raw JSON text, but the durations are needed as numbers.
     const { slow, unreachable } = await get('/v1/cluster/slow?timeout=6s', { read: (response) => response.json() });
     entries = slow;
@@ -60,6 +60,6 @@ export function startSlowLog() {
     show();
   });
   byId('view-slow-log').append(el('p', { class: 'hint' }, 'The latest slow operations of all nodes, newest first.'),
-    el('div', { class: 'row' }, field('Filter by command, key or client', filter)), errorBox, missing, more, list.node);
+    el('div', { class: 'row' }, field('Filter by command, key or client', filter)), missing, more, list.node);
   return reload;
 }

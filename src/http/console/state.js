@@ -14,23 +14,24 @@ const HISTORY_MAX = 50;
 
 // `self` is the ID of the node that served this page, `history` the recent events, and `recorder` the
 // charts' data.
-/**
- * Empty until the first response. `rebalance` is the automatic rebalancing plan, `problem` is why the last poll failed,
- * and `since` is when polls began to fail, in ms.
- */
-export const state = {
-  self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, since: null,
-  history: [], recorder: new Recorder(),
-};
+/** Empty until the first response. `rebalance` is the automatic rebalancing plan, and `problem` is why the last poll failed. */
+export const state = {};
+/** The polls that fill `state`, by name. */
+export const sharedPolls = {};
 
 const listeners = new Map();
-let unreachable = false;
+/** Those polls, and the views' own. */
+let polls;
+let unreachable;
 /** The events of the cluster, and those that only this page knows. */
-const events = { cluster: [], own: [] };
+let events;
 /** The id of the node that the charts show, or '' for all. */
-let charted = '';
+let charted;
 
-/** Calls `listener()` whenever one of these changes: `cluster`, `groups`, `operations`, `charts`, `health`, `history`. */
+/**
+ * Calls `listener()` whenever one of these changes: `cluster`, `groups`, `operations`, `charts`, `health`, `history`. For
+ * `polls`, it is called whenever one of `sharedPolls` has succeeded or failed.
+ */
 export function listen(names, listener) {
   for (const name of names) listeners.set(name, [...(listeners.get(name) ?? []), listener]);
 }
@@ -71,7 +72,7 @@ async function pollCluster() {
 
 function healthy() {
   markReachable();
-  Object.assign(state, { problem: null, since: null });
+  state.problem = null;
   notify('health');
 }
 
@@ -80,7 +81,7 @@ function failed(problem) {
   if (problem.status !== 0) markReachable();
   else if (!unreachable) recordEvent('This node is unreachable.');
   unreachable = problem.status === 0;
-  Object.assign(state, { problem, since: state.since ?? Date.now() });
+  state.problem = problem;
   notify('health');
 }
 
@@ -111,29 +112,38 @@ async function pollOperations() {
   notify('operations');
 }
 
-const chartsPoll = new Poll(pollCharts, CHARTS_EVERY_MS);
-const polls = [
-  new Poll(pollCluster, CLUSTER_EVERY_MS),
-  new Poll(pollGroups, GROUPS_EVERY_MS),
-  chartsPoll,
-  new Poll(pollEvents, EVENTS_EVERY_MS),
-  new Poll(pollOperations, OPERATIONS_EVERY_MS),
-];
+/** Begins a session with an empty state and no listeners. */
+export function startState() {
+  Object.assign(state, {
+    self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, history: [], recorder: new Recorder(),
+  });
+  listeners.clear();
+  [polls, unreachable, events, charted] = [[], false, { cluster: [], own: [] }, ''];
+
+  const shared = (request, everyMs) => addPoll(request, everyMs, { settled: () => notify('polls') });
+  Object.assign(sharedPolls, {
+    cluster: shared(pollCluster, CLUSTER_EVERY_MS),
+    groups: shared(pollGroups, GROUPS_EVERY_MS),
+    charts: shared(pollCharts, CHARTS_EVERY_MS),
+    events: shared(pollEvents, EVENTS_EVERY_MS),
+    operations: shared(pollOperations, OPERATIONS_EVERY_MS),
+  });
+}
 
 /** Makes the charts show one node, given its id as a string, or all nodes for ''. */
 export function chartNode(id) {
   if (id === charted) return;
   charted = id;
-  chartsPoll.now();
+  sharedPolls.charts.now();
 }
 
-/** Creates a view's own poll, which `refresh` includes. */
-export function addPoll(request, everyMs) {
-  polls.push(new Poll(request, everyMs));
+/** Creates a poll that `refresh` includes. */
+export function addPoll(request, everyMs, options) {
+  polls.push(new Poll(request, everyMs, options));
   return polls.at(-1);
 }
 
-/** Polls everything now: at startup, after a change, and after a new token is entered. */
+/** Polls everything now: at startup, and after a change. */
 export function refresh() {
   for (const poll of polls) poll.now();
 }

@@ -2,7 +2,7 @@
 
 const STORAGE_KEY = 'quorate.token';
 let token = read();
-let generation = 0;
+let session = new AbortController();
 
 function read() {
   try {
@@ -22,19 +22,22 @@ export function hasToken() {
   return token !== '';
 }
 
-/** A counter that increases with each token change. Identifies the token that a rejection refers to. */
-export function tokenGeneration() {
-  return generation;
+/** A signal that aborts when the token changes. It ends whatever was started for the previous user. */
+export function sessionSignal() {
+  return session.signal;
 }
 
-/** Sets the token. An empty string clears it. */
+/** Sets the token, and begins a new session. An empty string clears it. */
 export function setToken(text) {
-  token = text.trim();
-  generation += 1;
+  token = text;
   try {
     if (token === '') sessionStorage.removeItem(STORAGE_KEY);
     else sessionStorage.setItem(STORAGE_KEY, token);
   } catch {
     // Storage may be blocked; the token then lasts until the page is reloaded.
   }
+
+  const ended = session;
+  session = new AbortController();
+  ended.abort();
 }

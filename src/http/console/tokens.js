@@ -2,7 +2,7 @@
 
 import { get, sendJson } from './api.js';
 import { confirm } from './confirm.js';
-import { attempt, buttons, form, open } from './dialog.js';
+import { attempt, buttons, form, open, required } from './dialog.js';
 import { byId, el, field, setAttribute } from './dom.js';
 import { expiryField } from './fields.js';
 import * as format from './format.js';
@@ -58,11 +58,11 @@ function create() {
   const name = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
   const rules = el('textarea', { rows: 3, autocomplete: 'off', spellcheck: 'false', class: 'code' });
   const rate = el('input', { type: 'number', min: 1, step: 1, inputmode: 'numeric' });
-  const expires = expiryField(null);
+  const expires = expiryField(null, (ttlMs) => (ttlMs === null ? 'Leave empty for no expiry.' : `The token expires in ${format.left(ttlMs)}.`));
   const send = () => {
     if (!rate.validity.valid) throw new Error('The rate limit must be a positive integer.');
     return sendJson('POST', '/v1/tokens', {
-      name: name.value.trim(),
+      name: required(name).trim(),
       allow: rules.value.split('\n').map((rule) => rule.trim()).filter(Boolean),
       expires_in_ms: expires.read() ?? undefined,
       operations_per_second: rate.value === '' ? undefined : Number(rate.value),
@@ -84,9 +84,9 @@ function create() {
 export function startTokens() {
   const list = table({ caption: 'Tokens', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'No tokens were created.' });
   // The server gets less time than the 8 s for which `get` waits, so that its own error arrives first.
-  const { errorBox, reload } = pollWhileShown('tokens', async () => list.update((await get('/v1/tokens?timeout=6s')).tokens));
+  const reload = pollWhileShown('tokens', async () => list.update((await get('/v1/tokens?timeout=6s')).tokens));
   byId('view-tokens').append(
     el('p', { class: 'hint' }, 'Credentials for HTTP and Redis clients. The list includes the users of ACL SETUSER.'),
-    errorBox, list.node, buttons(el('button', { type: 'button', onclick: create }, 'New token…')));
+    list.node, buttons(el('button', { type: 'button', onclick: create }, 'New token…')));
   return reload;
 }

@@ -1,5 +1,7 @@
 // Converts values between bytes and editable text. Pure functions. The server stores bytes and a media type.
 
+import { namespaceSegment } from './api.js';
+
 // Throws on invalid UTF-8, and keeps a leading byte order mark, so that the text encodes to the same bytes
 // again.
 const STRICT = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
@@ -104,9 +106,15 @@ export function keyBytes({ key, key_b64: encoded }) {
   return encoded === undefined ? new TextEncoder().encode(key) : decodeBase64(encoded);
 }
 
-/** A key for display: its text, or its base64 with a `base64:` prefix. */
+/** Whether a text has no visible character. */
+export function isBlank(text) {
+  return /^[\s\p{Cc}\p{Cf}]*$/u.test(text);
+}
+
+/** A key for display: its text, in quotes if it is blank, or its base64 with a `base64:` prefix. */
 export function keyText({ key, key_b64: encoded }) {
-  return encoded === undefined ? key : `base64:${encoded}`;
+  if (encoded !== undefined) return `base64:${encoded}`;
+  return isBlank(key) ? `"${printable(keyBytes({ key }))}"` : key;
 }
 
 /** Identifies a key. Unlike `keyText`, it differs for a binary key and the text that displays it. */
@@ -119,5 +127,5 @@ export function rawPath(namespace, bytes) {
   const isUnreserved = (byte) => /[A-Za-z0-9_~.-]/.test(String.fromCharCode(byte));
   const coded = [...bytes].map((byte) => isUnreserved(byte) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, '0')}`).join('');
   if (coded === '.' || coded === '..') throw new Error('No browser can address the keys “.” and “..”; use quorate get, set and del.');
-  return `/v1/raw/${encodeURIComponent(namespace)}/${coded}`;
+  return `/v1/raw/${namespaceSegment(namespace)}/${coded}`;
 }

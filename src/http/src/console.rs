@@ -42,7 +42,7 @@ macro_rules! files {
 
 /// The name and content of each embedded file.
 const FILES: &[(&str, &[u8])] = files! {
-    "keys.css" "key_details.js" "key_tree.js" "collection.js" "collection_types.js"
+    "keys.css" "key_details.js" "key_tree.js" "shown_key.js" "collection.js" "collection_types.js"
     "redis.js" "command_line.js" "command_syntax.js"
     "index.html" "icon.svg" "base.css" "components.css"
     "report.js" "hot_keys.js" "slow_log.js" "tokens.js" "backups.js"
