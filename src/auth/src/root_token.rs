@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use quorate_config::Secret;
+use quorate_config::{Secret, text_file};
 
 use crate::limits::{ROOT_TOKEN_BYTES_MIN, TOKEN_BYTES_MAX};
 
@@ -39,7 +39,7 @@ pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
     if mode & OTHERS != 0 {
         return Err(RootTokenError::OpenToOthers(mode & 0o777));
     }
-    let text = std::fs::read_to_string(path)?;
+    let text = text_file::read_to_string(path)?;
     let token = text.trim();
     let fits = (ROOT_TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&token.len());
     match fits && token.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -68,4 +68,5 @@ pub use rebalance::Rebalancer;
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use settings::{SettingChanges, Settings, TinyMemory, ValidatedChanges};
 pub use shutdown::StopError;
+pub use start::check_start;
 pub use starting::Starting;

@@ -44,6 +44,23 @@ use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::{configured, conversion, lease_record};
 
+/// Runs those checks of a start that change no file and need no peer: of the data directory's identity, the
+/// certificate's host, the root token and the users.
+///
+/// It accepts a removed node. Only the start itself may refuse that, because its exit code tells a service
+/// manager not to try again.
+///
+/// # Errors
+/// The error with which the start would fail.
+pub fn check_start(config: &Config, security: &Security) -> anyhow::Result<()> {
+    let identity = IdentityFile::read_as(&config.data_dir, config.id)?;
+
+    let peer = announced(config, config.advertise_peer.as_deref(), config.peer);
+    check_certificate(config, security, identity.as_ref(), &peer)?;
+
+    UserSettings::load(config).map(drop)
+}
+
 /// The resources that a node needs to start, besides its configuration.
 pub(crate) struct Opened {
     pub(crate) identity: IdentityFile,
@@ -193,7 +210,7 @@ impl ClusterNode {
         transport.quarantine(identity.identity.duplicated.clone());
 
         let checks = async {
-            check_certificate(&config, &security, &identity.identity, &me.peer)?;
+            check_certificate(&config, &security, Some(&identity.identity), &me.peer)?;
 
             // Refuse to start if this data directory is a copy of a node that is running.
             copy_check::check(&config, &mut identity, &transport, &me.peer).await

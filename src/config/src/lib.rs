@@ -23,9 +23,11 @@ pub mod saves;
 mod secret;
 pub mod settings;
 pub mod spelling;
+pub mod text_file;
 mod tls;
 pub mod units;
 pub mod validation;
+pub mod verbatim;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_primitives::redact::redact_url;
 
-use super::ConfigError;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::spelling::closest;
+use super::{ConfigError, text_file, verbatim};
 
 /// The reason why the settings could not be loaded. Every message names the flag, variable or key at fault.
 #[derive(Debug, thiserror::Error)]
@@ -172,13 +172,18 @@ fn apply(
     setting.apply(settings, text).map_err(|reason| {
         // The error quotes the value, so parse it again with credentials masked. It fails the same way.
         let masked = setting.apply(&mut Settings::default(), &redact_url(text));
-        LoadError::Value { from: from(), reason: masked.err().unwrap_or(reason).into() }
+        let reason = masked.err().unwrap_or(reason);
+        let reason = match verbatim::in_text(text.trim()) {
+            Some(leftover) => format!("{reason}. The value {leftover}"),
+            None => reason.into(),
+        };
+        LoadError::Value { from: from(), reason }
     })
 }
 
 fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Result<(), LoadError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|source| LoadError::Read { path: path.to_owned(), source })?;
+    let text = text_file::read_to_string(path)
+        .map_err(|source| LoadError::Read { path: path.to_owned(), source })?;
     let table: toml::Table = text.parse().map_err(|source| syntax_error(path, &text, source))?;
     for (key, value) in &table {
         let known = SETTINGS.iter().zip(&mut *all).find(|(setting, _)| is_called(setting, key));

@@ -43,7 +43,7 @@ impl FromStr for SavePoints {
     type Err = ParseSavePointsError;
 
     fn from_str(text: &str) -> Result<Self, ParseSavePointsError> {
-        if text == "none" {
+        if text.eq_ignore_ascii_case("none") {
             return Ok(Self::NONE);
         }
 
@@ -102,7 +102,7 @@ impl FromStr for ShutdownSave {
     type Err = ParseShutdownSaveError;
 
     fn from_str(text: &str) -> Result<Self, ParseShutdownSaveError> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "default" => Ok(Self::Default),
             "save" => Ok(Self::Save),
             "nosave" => Ok(Self::NoSave),

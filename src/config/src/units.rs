@@ -1,48 +1,62 @@
 //! Parsing of sizes and durations such as `64MiB` and `50ms`.
 //!
-//! [`strict_duration`] accepts only an integer that is directly followed by a lowercase unit. The functions
-//! for settings and flags also ignore case and whitespace, and accept `0` without a unit. Sizes have the
-//! units of `redis.conf`: `1k` is 1000 bytes, and `1kb` is 1024, like `1KiB`.
+//! [`strict_duration`], which HTTP uses, accepts only an integer that is directly followed by a lowercase
+//! unit. The functions for settings and flags ignore case and whitespace, and also accept the forms of
+//! Kubernetes and Go: `2Gi`, `1.5s` and `1m30s`. Sizes have the units of `redis.conf`: `1k` is 1000 bytes,
+//! and `1kb` is 1024, like `1KiB`.
 
 use std::time::Duration;
 
-/// A kind of value that is written as an integer and a unit.
+/// The lowercase name of each unit, with its size.
+type Units = &'static [(&'static str, u64)];
+
+/// The units of sizes, in bytes.
+const SIZE_UNITS: Units = &[
+    ("", 1),
+    ("b", 1),
+    ("kib", 1 << 10),
+    ("mib", 1 << 20),
+    ("gib", 1 << 30),
+    ("tib", 1 << 40),
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("ti", 1 << 40),
+    ("kb", 1 << 10),
+    ("mb", 1 << 20),
+    ("gb", 1 << 30),
+    ("tb", 1 << 40),
+    ("k", 1_000),
+    ("m", 1_000_000),
+    ("g", 1_000_000_000),
+    ("t", 1_000_000_000_000),
+];
+/// The units of durations, in ms.
+const DURATION_UNITS: Units = &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+
+/// How error messages describe a kind of value.
 struct Quantity {
     name: &'static str,
-    /// The lowercase name of each unit, with its size in bytes or in ms.
-    units: &'static [(&'static str, u64)],
-    /// The expected form, for error messages.
+    /// The expected form.
     expected: &'static str,
-    /// The values that fit into 63 bits, for error messages.
+    /// What the value must be, besides well-formed. The highest values are those that fit into 63 bits.
     range: &'static str,
 }
 
 const SIZE: Quantity = Quantity {
     name: "size",
-    units: &[
-        ("b", 1),
-        ("kib", 1 << 10),
-        ("mib", 1 << 20),
-        ("gib", 1 << 30),
-        ("tib", 1 << 40),
-        ("kb", 1 << 10),
-        ("mb", 1 << 20),
-        ("gb", 1 << 30),
-        ("tb", 1 << 40),
-        ("k", 1_000),
-        ("m", 1_000_000),
-        ("g", 1_000_000_000),
-    ],
-    expected: "a number of bytes, or an integer and a unit, such as 64MiB",
-    range: "0 to 8388607TiB",
+    expected: "a number of bytes, or a number and a unit, such as 64MiB",
+    range: "it must be whole bytes, and the range is 0 to 8388607TiB",
 };
-
-/// Durations in milliseconds.
 const DURATION: Quantity = Quantity {
     name: "duration",
-    units: &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)],
+    expected: "a number and a unit (ms, s, m, h or d), such as 30s or 1m30s",
+    range: "it must be whole milliseconds, and the range is 0 to 106751991167d",
+};
+const STRICT_DURATION: Quantity = Quantity {
+    name: "duration",
     expected: "an integer and a unit (ms, s, m, h or d), such as 30s",
-    range: "0 to 106751991167d",
+    range: "the number must be whole, and the range is 0 to 106751991167d",
 };
 
 /// Why a text is not a size or a duration.
@@ -50,7 +64,7 @@ const DURATION: Quantity = Quantity {
 pub enum ParseErrorKind {
     /// The text is not a number followed by a known unit.
     Malformed,
-    /// The number is negative, fractional or too large.
+    /// The number is negative, too precise or too large.
     OutOfRange,
 }
 
@@ -63,15 +77,28 @@ pub struct ParseError {
     message: String,
 }
 
-/// Parses a size such as `64MiB`, `4GiB`, `100mb` or `1048576`, and returns it in bytes.
+/// Parses a size such as `64MiB`, `2Gi`, `1.5gb` or `1048576`, and returns it in bytes. As in Kubernetes, a
+/// size such as `0.1Gi` is rounded up.
 ///
 /// # Errors
 /// The text is not a size, or does not fit into 63 bits.
 pub fn size(text: &str) -> Result<u64, ParseError> {
-    SIZE.parse_lenient(text, Some(1))
+    let parse = || {
+        let text = text.trim().to_ascii_lowercase();
+        let number = text.trim_end_matches(char::is_alphabetic);
+        let factor = factor(SIZE_UNITS, &text[number.len()..])?;
+        let (bytes, is_exact) = scale(number.trim_end(), factor)?;
+
+        // A fraction of the unit "byte" is not rounded, because the real unit has probably been forgotten.
+        if !is_exact && factor == 1 {
+            return Err(ParseErrorKind::OutOfRange);
+        }
+        within_63_bits(bytes)
+    };
+    parse().map_err(|kind| SIZE.error(text, kind))
 }
 
-/// Parses a duration with a unit: `50ms`, `30s`, `10m`, `2h`, `1d`.
+/// Parses a duration with a unit: `50ms`, `1.5s`, `10m`, `2h30m`, `1d`.
 ///
 /// # Errors
 /// The unit is missing or unknown, or the number is out of range.
@@ -90,7 +117,28 @@ pub fn duration_ms(text: &str) -> Result<u64, ParseError> {
             kind: ParseErrorKind::Malformed,
             message: format!("invalid duration {text:?}: the unit is missing; did you mean {n}s or {n}ms?"),
         }),
-        Err(_) => DURATION.parse_lenient(text, None),
+        Err(_) => sum_of_terms(&text.trim().to_ascii_lowercase()).map_err(|kind| DURATION.error(text, kind)),
+    }
+}
+
+/// Adds up the terms of a duration such as `1h30m`, in ms. There must be at least one.
+fn sum_of_terms(mut text: &str) -> Result<u64, ParseErrorKind> {
+    let mut sum: u128 = 0;
+    loop {
+        let (number, unit_and_rest) = split_unit(text);
+        let rest = unit_and_rest.trim_start_matches(char::is_alphabetic);
+        let unit = &unit_and_rest[..unit_and_rest.len() - rest.len()];
+
+        let (ms, is_exact) = scale(number.trim(), factor(DURATION_UNITS, unit)?)?;
+        if !is_exact {
+            return Err(ParseErrorKind::OutOfRange);
+        }
+        sum = sum.saturating_add(ms);
+
+        if rest.is_empty() {
+            return within_63_bits(sum);
+        }
+        text = rest;
     }
 }
 
@@ -99,15 +147,22 @@ pub fn duration_ms(text: &str) -> Result<u64, ParseError> {
 /// # Errors
 /// If the text has another form, or the number is out of range.
 pub fn strict_duration(text: &str) -> Result<Duration, ParseError> {
-    let (number, unit) = split_unit(text);
-    let ms = scale(number, DURATION.factor(unit)).map_err(|kind| DURATION.error(text, kind))?;
-    Ok(Duration::from_millis(ms))
+    let parse = || {
+        let (number, unit) = split_unit(text);
+        let factor = factor(DURATION_UNITS, unit)?;
+        if !is_number(number) {
+            return Err(ParseErrorKind::Malformed);
+        }
+        let count: u64 = number.parse().map_err(|_| ParseErrorKind::OutOfRange)?;
+        count.checked_mul(factor).ok_or(ParseErrorKind::OutOfRange)
+    };
+    parse().map(Duration::from_millis).map_err(|kind| STRICT_DURATION.error(text, kind))
 }
 
 /// Formats a duration of `ms` milliseconds in the largest unit that represents it exactly.
 pub fn format_duration(ms: u64) -> String {
     let fits = |(_, unit_ms): &&(&str, u64)| ms.is_multiple_of(*unit_ms);
-    let (name, unit_ms) = DURATION.units.iter().rev().find(fits).unwrap_or(&DURATION.units[0]);
+    let (name, unit_ms) = DURATION_UNITS.iter().rev().find(fits).unwrap_or(&DURATION_UNITS[0]);
     format!("{}{name}", ms / unit_ms)
 }
 
@@ -148,29 +203,10 @@ fn scaled(bytes: u64) -> (String, &'static str) {
 }
 
 impl Quantity {
-    /// Parses `text`, ignoring case and whitespace. `bare_factor` is the factor of a number without a unit,
-    /// or `None` if a unit is required.
-    fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, ParseError> {
-        let (number, unit) = split_unit(text.trim());
-        let factor = if unit.is_empty() { bare_factor } else { self.factor(&unit.to_ascii_lowercase()) };
-        let kind = match scale(number.trim_end(), factor) {
-            Ok(value) if i64::try_from(value).is_ok() => return Ok(value),
-            Ok(_) => ParseErrorKind::OutOfRange,
-            Err(kind) => kind,
-        };
-        Err(self.error(text, kind))
-    }
-
-    fn factor(&self, unit: &str) -> Option<u64> {
-        self.units.iter().find(|(name, _)| *name == unit).map(|&(_, factor)| factor)
-    }
-
     fn error(&self, text: &str, kind: ParseErrorKind) -> ParseError {
         let cause = match kind {
             ParseErrorKind::Malformed => String::new(),
-            ParseErrorKind::OutOfRange => {
-                format!("the number must be whole, and the range is {}; ", self.range)
-            }
+            ParseErrorKind::OutOfRange => format!("{}; ", self.range),
         };
         ParseError {
             kind,
@@ -183,14 +219,35 @@ fn split_unit(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()))
 }
 
-/// Multiplies a number by the factor of its unit, which is `None` if the unit is unknown.
-fn scale(number: &str, factor: Option<u64>) -> Result<u64, ParseErrorKind> {
-    let factor = factor.ok_or(ParseErrorKind::Malformed)?;
-    if !is_number(number) {
+fn factor(units: Units, unit: &str) -> Result<u64, ParseErrorKind> {
+    units.iter().find(|(name, _)| *name == unit).map(|&(_, factor)| factor).ok_or(ParseErrorKind::Malformed)
+}
+
+/// Multiplies a decimal number by the factor of its unit. Returns the product rounded up, and whether it is
+/// exact. Floating point would not do, because `1.1s` must be 1100 ms.
+fn scale(number: &str, factor: u64) -> Result<(u128, bool), ParseErrorKind> {
+    // Helm writes large integers with an exponent, as in `1.073741824e+09`.
+    let (number, exponent) = number.split_once('e').unwrap_or((number, "0"));
+    let exponent: u32 = exponent.parse().map_err(|_| ParseErrorKind::Malformed)?;
+
+    // Go and Kubernetes allow `.5`.
+    let number = if number.starts_with('.') { format!("0{number}") } else { number.to_owned() };
+    if !is_number(&number) {
         return Err(ParseErrorKind::Malformed);
     }
-    let count: u64 = number.parse().map_err(|_| ParseErrorKind::OutOfRange)?;
-    count.checked_mul(factor).ok_or(ParseErrorKind::OutOfRange)
+
+    let (integer, fraction) = number.split_once('.').unwrap_or((&number, ""));
+    let product = || {
+        let digits: u128 = format!("{integer}{fraction}").parse().ok()?;
+        let dividend = digits.checked_mul(factor.into())?.checked_mul(10_u128.checked_pow(exponent)?)?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        Some((dividend.div_ceil(divisor), dividend.is_multiple_of(divisor)))
+    };
+    product().ok_or(ParseErrorKind::OutOfRange)
+}
+
+fn within_63_bits(value: u128) -> Result<u64, ParseErrorKind> {
+    i64::try_from(value).map(i64::cast_unsigned).map_err(|_| ParseErrorKind::OutOfRange)
 }
 
 /// Returns whether `text` is a decimal number. Negative and fractional ones count, so that they are
@@ -215,12 +272,21 @@ mod tests {
             ("4GB", 4 << 30),
             ("2k", 2_000),
             ("1g", 1_000_000_000),
+            ("1m", 1_000_000),
+            ("2Gi", 2 << 30),
+            ("1.5gb", 3 << 29),
+            (".5Mi", 1 << 19),
+            ("0.1Ki", 103),
+            ("1.073741824e+09", 1 << 30),
         ];
         for (text, bytes) in good {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for bad in ["", "MiB", "-1", "1.5GiB", "64 MiBs", "10s", "99999999999TiB", "99999999999999999999"] {
+        for bad in ["", "MiB", "-1", "1.5", "1,5GiB", "1gb512mb", "64 MiBs", "10s", "1E"] {
             assert!(size(bad).is_err(), "{bad}");
+        }
+        for huge in ["99999999999TiB", "99999999999999999999", "1e99"] {
+            assert_eq!(size(huge).unwrap_err().kind, ParseErrorKind::OutOfRange, "{huge}");
         }
     }
 
@@ -235,7 +301,10 @@ mod tests {
         for (text, ms) in [("50ms", 50), ("30s", 30_000), ("10m", 600_000), ("2h", 7_200_000), ("0s", 0)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for bad in ["", "s", "30", "-5s", "1.5s", "5 weeks", "1MiB"] {
+        for (text, ms) in [("1.1s", 1_100), (".5h", 1_800_000), ("1m0s", 60_000), ("1h 2m3.5s", 3_723_500)] {
+            assert_eq!(duration_ms(text), Ok(ms), "{text}");
+        }
+        for bad in ["", "s", "30", "1.5", "-5s", "0.5ms", "1m30", "1m-5s", "1,5s", "5 weeks", "1MiB"] {
             assert!(duration(bad).is_err(), "{bad}");
         }
     }
@@ -264,8 +333,8 @@ mod tests {
     fn errors_name_the_value_and_the_expected_form() {
         let expected =
             "invalid duration \"soon\": expected an integer and a unit (ms, s, m, h or d), such as 30s";
-        assert_eq!(duration("soon").unwrap_err().to_string(), expected);
         assert_eq!(strict_duration("soon").unwrap_err().to_string(), expected);
+        assert!(duration("soon").unwrap_err().to_string().ends_with("such as 30s or 1m30s"));
     }
 
     #[test]
@@ -302,7 +371,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn parse_never_panics(text in "\\PC{0,12}") {
-            let _ = strict_duration(&text);
+            let _ = (strict_duration(&text), duration(&text), size(&text));
         }
     }
 }

@@ -162,7 +162,8 @@ impl Builder {
             volume_bytes: quorate_node::storage::volume_bytes(&config.data_dir),
             ..HostLimits::default()
         };
-        for warning in server::fit_settings(&mut config, &mut sources).map_err(NodeError::invalid_settings)? {
+        let lowered = server::fit_settings(&mut config, &mut sources).map_err(NodeError::invalid_settings)?;
+        for warning in server::settings_warnings(&config).iter().chain(&lowered) {
             warn!("{warning}");
         }
         server::log_plan(&config);

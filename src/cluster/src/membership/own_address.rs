@@ -54,11 +54,12 @@ pub(crate) fn describe_process(announced: &str, bound: SocketAddr) -> String {
 pub(crate) fn check_certificate(
     config: &Config,
     security: &Security,
-    identity: &NodeIdentity,
+    identity: Option<&NodeIdentity>,
     address: &str,
 ) -> anyhow::Result<()> {
     let Some(certificate) = security.peers().filter(|_| config.accepts_peers) else { return Ok(()) };
-    let is_single = match &identity.cluster {
+    let cluster = identity.and_then(|identity| identity.cluster.as_ref());
+    let is_single = match cluster {
         Some(cluster) => cluster.peers.keys().all(|&peer| peer == config.id),
         None => config.bootstrap_expect == 1 && config.seeds.iter().all(|seed| seed == address),
     };
@@ -67,7 +68,7 @@ pub(crate) fn check_certificate(
     }
 
     match certificate.require_address(address) {
-        Err(error) if identity.cluster.is_none() => return Err(error.into()),
+        Err(error) if cluster.is_none() => return Err(error.into()),
         Err(error) => tracing::error!(%error, "peers will refuse this node's certificate"),
         Ok(()) => {}
     }

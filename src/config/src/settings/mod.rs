@@ -10,8 +10,8 @@ mod security;
 
 use quorate_primitives::version::ClusterVersion;
 
-pub use parsers::listen_address;
-use parsers::{address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no};
+use parsers::{address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds};
+pub use parsers::{listen_address, yes_no};
 pub use process::{LogFormat, Settings};
 
 use super::read_consistency::ParseConsistencyError;
@@ -92,7 +92,7 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("127.0.0.1:7070"),
         help: "Listen address of the HTTP API",
         apply: |s, t| {
-            s.node.serves_http = t != "none";
+            s.node.serves_http = !parsers::is_none(t);
             assign(&mut s.node.http, parsers::address_or_unused(t))
         },
     },
@@ -102,7 +102,7 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("127.0.0.1:7170"),
         help: "Listen address for connections from other nodes; none is only for a single node",
         apply: |s, t| {
-            s.node.accepts_peers = t != "none";
+            s.node.accepts_peers = !parsers::is_none(t);
             assign(&mut s.node.peer, parsers::address_or_unused(t))
         },
     },
@@ -320,7 +320,10 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("auto"),
         help: "The part of --memory-max that idempotency records may use; at the limit, new requests with an \
              idempotency key are refused. auto: a sixteenth, and for short-lived records half of the free memory",
-        apply: |s, t| assign(&mut s.node.idempotency_memory, (t != "auto").then(|| size(t)).transpose()),
+        apply: |s, t| {
+            let bytes = (!t.eq_ignore_ascii_case("auto")).then(|| size(t));
+            assign(&mut s.node.idempotency_memory, bytes.transpose())
+        },
     },
     Setting {
         name: "value-max",

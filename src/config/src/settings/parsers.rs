@@ -1,6 +1,6 @@
 //! Parsers for setting values. Each error says what was expected.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -64,15 +64,20 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
     })
 }
 
+/// Returns whether `text` is the keyword that disables a listener.
+pub(super) fn is_none(text: &str) -> bool {
+    text.eq_ignore_ascii_case("none")
+}
+
 /// Parses an address. An empty string or `none` disables the listener.
 pub(super) fn address_or_none(text: &str) -> Result<Option<SocketAddr>, ConfigError> {
-    if text.is_empty() || text == "none" { Ok(None) } else { listen_address(text).map(Some) }
+    if text.is_empty() || is_none(text) { Ok(None) } else { listen_address(text).map(Some) }
 }
 
 /// Parses the address of the HTTP or peer listener. The cluster metadata always needs an address for those,
 /// so `none` becomes port 0.
 pub(super) fn address_or_unused(text: &str) -> Result<SocketAddr, ConfigError> {
-    listen_address(if text == "none" { "0" } else { text })
+    listen_address(if is_none(text) { "0" } else { text })
 }
 
 /// Parses addresses that are separated by commas. Returns each with whether it begins with `-`, for optional.
@@ -85,10 +90,14 @@ pub(super) fn further_addresses(text: &str) -> Result<Vec<(SocketAddr, bool)>, C
     Ok(addresses)
 }
 
-pub(super) fn yes_no(text: &str) -> Result<bool, ConfigError> {
-    match text {
-        "yes" | "true" => Ok(true),
-        "no" | "false" => Ok(false),
+/// Parses a boolean in the spellings of Redis, YAML and Go, ignoring case.
+///
+/// # Errors
+/// The text is none of them.
+pub fn yes_no(text: &str) -> Result<bool, ConfigError> {
+    match text.to_ascii_lowercase().as_str() {
+        "yes" | "true" | "on" | "1" => Ok(true),
+        "no" | "false" | "off" | "0" => Ok(false),
         _ => Err(ConfigError::new(format!("`{text}` is not a boolean; expected yes, no, true or false"))),
     }
 }
@@ -103,8 +112,7 @@ pub(super) fn list(text: &str) -> Result<Vec<String>, ConfigError> {
 pub(super) fn host_names(text: &str) -> Result<Vec<String>, ConfigError> {
     let name = |name: &str| {
         let domain = name.strip_prefix("*.").unwrap_or(name);
-        let is_name = domain.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        match is_name || name == "*" {
+        match has_only_name_characters(domain) || name == "*" {
             true => Ok(name.to_ascii_lowercase()),
             false => Err(ConfigError::new(format!("`{name}` is not a name like cache.example or *.example"))),
         }
@@ -112,14 +120,36 @@ pub(super) fn host_names(text: &str) -> Result<Vec<String>, ConfigError> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(name).collect()
 }
 
-/// Checks that `text` has the form `HOST:PORT`. The host is not resolved. An `@` is refused, because it
-/// would introduce credentials.
+fn has_only_name_characters(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+/// Returns whether `host` is a name or an IP address. An IPv6 address may have brackets and a zone.
+fn is_host(host: &str) -> bool {
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    let (ip, zone) = bare.split_once('%').unwrap_or((bare, ""));
+    let is_ipv6 = ip.parse::<Ipv6Addr>().is_ok() && has_only_name_characters(zone);
+
+    is_ipv6 || !host.is_empty() && has_only_name_characters(host)
+}
+
+/// Checks that `text` has the form `HOST:PORT`. The host is not resolved.
 pub(super) fn host_port(text: &str) -> Result<String, ConfigError> {
-    let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
-    match port.and_then(|port| port.parse::<u16>().ok()) {
-        Some(port) if port > 0 && !text.contains('@') => Ok(text.to_owned()),
-        _ => Err(ConfigError::new(format!("`{text}` is not an address like 127.0.0.1:7170 or node-1:7170"))),
+    if let Some((host, port)) = text.rsplit_once(':')
+        && is_host(host)
+        && port.parse::<u16>().is_ok_and(|port| port > 0)
+    {
+        return Ok(text.to_owned());
     }
+
+    let remedy = if text.contains("://") {
+        "; remove the scheme"
+    } else if text.contains(|c: char| c.is_whitespace() || c == ';') {
+        "; only commas separate addresses"
+    } else {
+        ""
+    };
+    Err(ConfigError::new(format!("`{text}` is not an address like 127.0.0.1:7170 or node-1:7170{remedy}")))
 }
 
 pub(super) fn narrow_size<T: TryFrom<u64>>(size: u64) -> Result<T, ConfigError> {
@@ -166,7 +196,7 @@ pub(super) fn filter(given: &str) -> Result<String, ConfigError> {
 }
 
 pub(super) fn log_format(text: &str) -> Result<LogFormat, ConfigError> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "human" => Ok(LogFormat::Human),
         "json" => Ok(LogFormat::Json),
         _ => Err(ConfigError::new(format!("`{text}` is neither human nor json"))),

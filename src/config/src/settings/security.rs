@@ -24,7 +24,7 @@ fn secret(given: &str) -> Result<Option<Secret>, ConfigError> {
 }
 
 fn all_channels(text: &str) -> Result<bool, ConfigError> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "resetchannels" => Ok(false),
         "allchannels" => Ok(true),
         _ => Err(ConfigError::new(format!("`{text}` is neither resetchannels nor allchannels"))),
@@ -32,8 +32,7 @@ fn all_channels(text: &str) -> Result<bool, ConfigError> {
 }
 
 fn off_required(text: &str) -> Result<bool, ConfigError> {
-    match text {
-        "off" => Ok(false),
+    match text.to_ascii_lowercase().as_str() {
         "required" => Ok(true),
         _ => yes_no(text).map_err(|_| ConfigError::new(format!("`{text}` is neither off nor required"))),
     }
@@ -43,7 +42,7 @@ fn protected_mode(text: &str) -> Result<ProtectedMode, ConfigError> {
     match yes_no(text) {
         Ok(true) => Ok(ProtectedMode::Yes),
         Ok(false) => Ok(ProtectedMode::No),
-        Err(_) if text == ProtectedMode::Private.name() => Ok(ProtectedMode::Private),
+        Err(_) if text.eq_ignore_ascii_case(ProtectedMode::Private.name()) => Ok(ProtectedMode::Private),
         Err(_) => {
             Err(ConfigError::new(format!("`{text}` is not a protected mode; expected yes, no or private")))
         }

@@ -33,7 +33,10 @@ fn documented_defaults_match_actual_defaults() {
 #[test]
 fn lists_and_addresses() {
     assert_eq!(list("a:1, b:2,").unwrap(), ["a:1", "b:2"]);
-    for bad in ["a", ":1", "a:", "a:0", "a:70000"] {
+    for good in ["a_b-1.example.:1", "10.0.0.1:1", "[::1]:1", "::1:1", "[fe80::1%eth0]:1"] {
+        assert_eq!(host_port(good).as_deref(), Ok(good));
+    }
+    for bad in ["a", ":1", "a:", "a:0", "a:70000", "u@a:1", "a:1:2", "[a]:1", "fe80::1", "${HOST}:1"] {
         assert!(host_port(bad).is_err(), "{bad}");
     }
 }

@@ -36,7 +36,9 @@ use self::certificates::CertificateWatcher;
 use self::dumps::Dumps;
 use self::resp_listeners::RespListeners;
 pub(crate) use self::settings::is_given;
-pub use self::settings::{complete_settings, fit_settings, log_plan, set_aside_removed_node, warn_set_aside};
+pub use self::settings::{
+    complete_settings, fit_settings, log_plan, set_aside_removed_node, settings_warnings, warn_set_aside,
+};
 pub use self::shutdown::StopCause;
 use self::shutdown::{ClientListeners, ShutdownBudget};
 pub use self::startup_report::report_until_ready;

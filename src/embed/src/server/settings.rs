@@ -9,7 +9,7 @@ use quorate_config::load::{Origin, RawSetting};
 use quorate_config::resource_plan::{DiskPlan, Lowered, MemoryPlan};
 use quorate_config::units::{format_bytes, format_size};
 use quorate_config::validation::problems;
-use quorate_config::{Config, ConfigError, node_defaults};
+use quorate_config::{Config, ConfigError, node_defaults, verbatim};
 use tracing::{info, warn};
 
 /// Applies the defaults of `--id` and `--bootstrap-expect`, and validates the settings. `process_problem` is
@@ -28,6 +28,7 @@ pub fn complete_settings(
 
     let mut found = problems(config);
     found.extend(process_problem.map(str::to_owned));
+    found.extend(path_problems(config));
     for name in config.disabled_commands.iter().filter(|name| !is_command(name)) {
         found.push(format!(
             "`{name}` cannot be disabled, because it is not the name of a command; correct it"
@@ -35,6 +36,50 @@ pub fn complete_settings(
     }
 
     if found.is_empty() { Ok(()) } else { Err(ConfigError::new(found.join("; "))) }
+}
+
+/// Refuses the paths that were written for a shell, unless they work as they are. With such a data
+/// directory, an empty node would start in the wrong place.
+fn path_problems(config: &Config) -> Vec<String> {
+    let is_new = || matches!(quorate_node::stored_node(&config.data_dir), Ok(None));
+    let mut found = Vec::from_iter(data_dir_leftover(config).filter(|_| is_new()));
+
+    let files = [
+        ("--tls-cert", &config.tls_cert),
+        ("--tls-key", &config.tls_key),
+        ("--tls-ca", &config.tls_ca),
+        ("--peer-tls-cert", &config.peer_tls_cert),
+        ("--peer-tls-key", &config.peer_tls_key),
+        ("--peer-tls-ca", &config.peer_tls_ca),
+        ("--root-token-file", &config.root_token_file),
+        ("--acl-file", &config.acl_file),
+    ];
+    for (flag, path) in files {
+        if let Some(path) = path
+            && let Some(leftover) = verbatim::in_path(path)
+            && !path.exists()
+        {
+            found.push(format!("{flag} {} does not exist, and {leftover}", path.display()));
+        }
+    }
+    found
+}
+
+fn data_dir_leftover(config: &Config) -> Option<String> {
+    // An embedded node has already made the path absolute.
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    let given = config.data_dir.strip_prefix(working_dir).unwrap_or(&config.data_dir);
+
+    verbatim::in_path(given).map(|leftover| format!("--data-dir {} {leftover}", given.display()))
+}
+
+/// Returns a warning for each of the completed settings that is probably not what its author meant.
+pub fn settings_warnings(config: &Config) -> Vec<String> {
+    let mut warnings = verbatim::warnings(config);
+    if let Some(leftover) = data_dir_leftover(config) {
+        warnings.push(format!("{leftover}, but first stop the node and move its directory there"));
+    }
+    warnings
 }
 
 /// Returns whether the user has chosen the value of a setting.

@@ -23,7 +23,7 @@ use quorate_auth::{
     Authenticator, AuthenticatorOptions, Credentials, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext,
     RuleError, UNBOUND_NAMESPACE, User, UserRegistry, acl_file, new_token, root_token,
 };
-use quorate_config::{Config, Secret};
+use quorate_config::{Config, Secret, text_file};
 use quorate_primitives::blocking;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_runtime::{clock, random};
@@ -131,7 +131,7 @@ fn configured_users(config: &Config, context: RuleContext<'_>) -> anyhow::Result
     }
     if let Some(file) = &config.acl_file {
         let text =
-            std::fs::read(file).with_context(|| format!("cannot read the ACL file {}", file.display()))?;
+            text_file::read(file).with_context(|| format!("cannot read the ACL file {}", file.display()))?;
         add(&text).with_context(|| format!("invalid ACL file {}", file.display()))?;
     }
     if let Some(password) = &config.requirepass {

@@ -225,14 +225,11 @@ impl IdentityFile {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Opens or creates the identity file of a data directory.
+    /// Like [`Self::read`], for a directory in which `node` is about to start.
     ///
     /// # Errors
-    /// If the directory belongs to another node, it has a log but no identity, the directory or the file
-    /// cannot be created, or [`Self::read`] fails.
-    pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
-        create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
-        let path = data_dir.join(FILE);
+    /// If the directory belongs to another node, it has a log but no identity, or [`Self::read`] fails.
+    pub fn read_as(data_dir: &Path, node: NodeId) -> anyhow::Result<Option<NodeIdentity>> {
         if let Some(identity) = Self::read(data_dir)? {
             if identity.node != node {
                 bail!(
@@ -242,7 +239,7 @@ impl IdentityFile {
                     identity.node
                 );
             }
-            return Ok(Self { path, identity });
+            return Ok(Some(identity));
         }
 
         // The identity is written before the log, so a log without one has lost it. Under a new identity, its
@@ -253,6 +250,19 @@ impl IdentityFile {
              empty data directory (docs/operations/runbook.md)",
             data_dir.display()
         );
+        Ok(None)
+    }
+
+    /// Opens or creates the identity file of a data directory.
+    ///
+    /// # Errors
+    /// If the directory or the file cannot be created, or [`Self::read_as`] fails.
+    pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
+        create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
+        let path = data_dir.join(FILE);
+        if let Some(identity) = Self::read_as(data_dir, node)? {
+            return Ok(Self { path, identity });
+        }
 
         let identity = NodeIdentity {
             // The node may yet join a cluster of the previous version, and be rolled back.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hyper::header::HeaderValue;
 use quorate_auth::limits::TOKEN_BYTES_MAX;
-use quorate_config::Secret;
+use quorate_config::{Secret, text_file};
 
 use crate::error::Failure;
 
@@ -14,7 +14,7 @@ use crate::error::Failure;
 pub(crate) const TOKEN_ENV: &str = "QUORATE_TOKEN";
 
 /// Returns the token to send, as the value of `Authorization`. It comes from the file, or else from the
-/// variable.
+/// variable. An empty variable counts as unset.
 ///
 /// # Errors
 /// Fails if the file cannot be read, or if the text is not a token.
@@ -22,7 +22,7 @@ pub(crate) fn authorization(
     file: Option<&Path>,
     variable: Option<OsString>,
 ) -> Result<Option<HeaderValue>, Failure> {
-    let secret = match (file, variable) {
+    let secret = match (file, variable.filter(|text| !text.is_empty())) {
         (Some(file), _) => read(file)?,
         (None, Some(variable)) => variable.into_string().map_err(|_| invalid_token())?,
         (None, None) => return Ok(None),
@@ -31,7 +31,7 @@ pub(crate) fn authorization(
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(file).map_err(|error| {
+    let text = text_file::read_to_string(file).map_err(|error| {
         Failure::usage("The token file cannot be read", format!("{}: {error}", file.display()))
     })?;
     if text.trim().is_empty() {
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn malformed_tokens_are_rejected() {
-        for bad in ["", " \n", "a\nb", &"x".repeat(TOKEN_BYTES_MAX + 1)] {
+        for bad in [" \n", "a\nb", &"x".repeat(TOKEN_BYTES_MAX + 1)] {
             let failure = authorization(None, Some(bad.into())).err();
             assert!(failure.is_some_and(|failure| failure.exit == Exit::Usage), "{bad}");
         }

@@ -2,7 +2,7 @@
 //! starting the node.
 //!
 //! The flags are generated from the list of settings. `config` checks the same things as `serve`, because
-//! both read their settings through [`Sources`].
+//! both read their settings through [`Sources::prepare`].
 
 use std::path::PathBuf;
 
@@ -41,6 +41,13 @@ pub(crate) struct Sources {
     flags: Flags,
 }
 
+/// The settings with which a node starts.
+pub(crate) struct Prepared {
+    pub(crate) settings: Settings,
+    pub(crate) security: Security,
+    pub(crate) warnings: Vec<String>,
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ConfigCommand {
     #[command(flatten)]
@@ -70,11 +77,23 @@ impl Sources {
         redis_config::read(self.redis_config.as_deref(), self.redis_arguments.as_deref().unwrap_or_default())
     }
 
-    /// Returns the settings, and where each value came from. `redis` is the result of [`Self::redis`].
+    /// Validates the settings, fits them to this machine, and loads their certificates. `redis` is the result
+    /// of [`Self::redis`].
     ///
     /// # Errors
     /// Fails with exit code 2 if a node could not run with these settings.
-    pub(crate) fn settings(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
+    pub(crate) fn prepare(&self, redis: &Translation) -> Result<Prepared, Failure> {
+        let (mut settings, mut given) = self.settings(redis)?;
+        let lowered = host::fit(&mut settings.node, &mut given).map_err(invalid_config)?;
+        settings.node.sources = given;
+
+        let security = Security::load(&settings.node).map_err(unusable_tls_files)?;
+        let warnings = [server::settings_warnings(&settings.node), lowered].concat();
+        Ok(Prepared { settings, security, warnings })
+    }
+
+    /// Returns the validated settings, and where each value came from.
+    fn settings(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let (mut settings, given) = self.read(redis)?;
 
         let otlp_problem = (settings.otlp_endpoint.is_some() && !cfg!(feature = "otlp"))
@@ -114,14 +133,6 @@ pub(crate) fn environment_warnings() -> Vec<String> {
     std::env::vars_os().filter_map(|(name, _)| variable_warning(name.to_str()?)).collect()
 }
 
-/// Loads the certificates that the settings name.
-///
-/// # Errors
-/// Fails with exit code 2 if they cannot be used.
-pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
-    Security::load(&settings.node).map_err(unusable_tls_files)
-}
-
 pub(crate) fn invalid_config(detail: impl Into<String>) -> Failure {
     Failure::usage("Invalid configuration", detail)
 }
@@ -134,11 +145,14 @@ pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Fail
     for warning in &redis.warnings {
         warn(warning);
     }
-    let (mut settings, mut given) = sources.settings(&redis)?;
-    for warning in host::fit(&mut settings.node, &mut given).map_err(invalid_config)? {
-        warn(&warning);
+
+    let Prepared { settings, security, warnings } = sources.prepare(&redis)?;
+    for warning in &warnings {
+        warn(warning);
     }
-    security(&settings)?;
+
+    quorate_cluster::check_start(&settings.node, &security)
+        .map_err(|error| invalid_config(format!("{error:#}")))?;
     Ok(output.line(&valid(output.format, settings.node.id))?)
 }
 

@@ -76,7 +76,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "URL")]
     loader: Option<String>,
     /// Whether the loader's origin serves reads while the cache is unavailable
-    #[arg(long, value_name = "BOOL")]
+    #[arg(long, value_name = "BOOL", value_parser = quorate_config::settings::yes_no)]
     fail_open: Option<bool>,
     /// Keyspace events to publish, as notify-keyspace-events flags such as KEx; empty: none
     #[arg(long, value_name = "FLAGS")]

@@ -89,8 +89,23 @@ A node takes each setting from the first of these sources that has it:
 5. [The configuration of a Redis](redis-configuration.md), if the node is given one.
 6. The default.
 
-`quorate config validate` checks the settings without starting a node. `quorate config dump` shows each effective value and its source.
-Neither it nor `quorate config show` shows `requirepass` and `acl-users`. Durations need a unit, as in `500ms` or `30s`.
+`quorate config validate` checks the settings and the files that they name, without starting a node.
+`quorate config dump` shows each effective value and its source.
+Neither it nor `quorate config show` shows `requirepass` and `acl-users`.
+
+## Values
+
+| Kind | Forms, in upper or lower case |
+|---|---|
+| Size | Bytes, or a number and a unit: `512Mi`, `1.5GiB`. `Ki`, `KiB` and `kb` are 1024 bytes, and `k` is 1000. The same holds for M, G and T |
+| Duration | Numbers with the units `ms`, `s`, `m`, `h` and `d`: `1.5s`, `1m30s`. Only `0` needs no unit |
+| Boolean | `yes`, `true`, `on` or `1`, and `no`, `false`, `off` or `0` |
+
+An empty variable is unset, but an empty `QUORATE_ENDPOINT` is an error. Configuration, ACL and token files may be UTF-8, or UTF-16
+with a byte order mark.
+
+Quorate expands neither `~` nor `$NAME`, and keeps the quotes and a password's final newline that reach it. It refuses a data directory
+with such a path unless that already holds a node, and warns about such a name or password.
 
 ## Changing a running cluster
 

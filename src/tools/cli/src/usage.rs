@@ -25,9 +25,22 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
 }
 
 fn parse_from(arguments: impl Iterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    let command = help::command();
+    let command = lenient(help::command());
     let arguments = with_namespace_last(&command, arguments.collect());
     Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
+}
+
+/// Makes the flags of all commands behave like the settings of a node: keywords ignore case, and an empty
+/// variable counts as unset.
+fn lenient(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(lenient).mut_args(|arg| {
+        let is_keyword = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        let arg = arg.ignore_case(is_keyword);
+
+        // An empty endpoint stays an error, because the default could send the command to another cluster.
+        let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+        if is_empty && arg.get_id() != "endpoints" { arg.env(None) } else { arg }
+    })
 }
 
 /// Moves a `-n` (`--namespace`) that precedes the subcommand to after it, so that both orders work. `-n` is
@@ -74,7 +87,8 @@ fn without_credentials(error: clap::Error) -> clap::Error {
 
 /// Looks for `--output json` in arguments that clap has rejected.
 fn requests_json(arguments: impl Iterator<Item = OsString>) -> bool {
-    let flags: Vec<OsString> = arguments.take_while(|argument| argument != "--").collect();
+    let flags = arguments.take_while(|argument| argument != "--");
+    let flags: Vec<OsString> = flags.map(|flag| flag.to_ascii_lowercase()).collect();
     flags.iter().any(|flag| flag == "--output=json" || flag == "-o=json" || flag == "-ojson")
         || flags.windows(2).any(|pair| (pair[0] == "--output" || pair[0] == "-o") && pair[1] == "json")
 }

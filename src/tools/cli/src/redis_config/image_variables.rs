@@ -6,7 +6,7 @@
 
 use quorate_auth::{DEFAULT_USER, RuleContext, acl_file};
 use quorate_cli_io::error::Failure;
-use quorate_config::Config;
+use quorate_config::{Config, text_file};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_runtime::clock::wall_ms;
 
@@ -84,7 +84,7 @@ fn is_default_open(config: &Config) -> bool {
     }
 
     let text = match (&config.acl_file, &config.acl_users) {
-        (Some(file), _) => std::fs::read(file),
+        (Some(file), _) => text_file::read(file),
         (None, Some(users)) => Ok(users.expose().as_bytes().to_vec()),
         (None, None) => return true,
     };

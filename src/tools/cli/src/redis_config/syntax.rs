@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::parse::split_arguments;
+use quorate_config::text_file;
 
 use crate::limits::REDIS_INCLUDE_DEPTH_MAX;
 
@@ -27,7 +28,10 @@ impl Directive {
     pub(super) fn describe(&self) -> String {
         // Cut the name at `=`. If a flag is mistyped as `--requirepass=PASSWORD`, its name contains the
         // password.
-        format!("{} ({})", self.name.split('=').next().unwrap_or_default(), self.position)
+        let name = self.name.split('=').next().unwrap_or_default();
+
+        // Show invisible characters, such as the byte order mark of a file that was appended to another.
+        format!("{} ({})", name.escape_debug(), self.position)
     }
 }
 
@@ -53,7 +57,7 @@ impl DirectiveReader {
         match arguments {
             [dash, flags @ ..] | [flags @ .., dash] if dash == "-" => {
                 let mut text = Vec::new();
-                std::io::stdin()
+                text_file::decode(std::io::stdin())
                     .read_to_end(&mut text)
                     .map_err(|error| anyhow!("cannot read stdin: {error}"))?;
                 self.read_text(&text, "stdin")?;
@@ -86,7 +90,8 @@ impl DirectiveReader {
     }
 
     pub(super) fn read_file(&mut self, path: &Path) -> anyhow::Result<()> {
-        let text = std::fs::read(path).map_err(|error| anyhow!("cannot read {}: {error}", path.display()))?;
+        let text =
+            text_file::read(path).map_err(|error| anyhow!("cannot read {}: {error}", path.display()))?;
         self.read_text(&text, &path.display().to_string())
     }
 

@@ -33,9 +33,9 @@ use quorate_transport::tls::Security;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
-use crate::config::Sources;
+use crate::config::{Prepared, Sources};
 use crate::limits::BLOCKED_WORK_TIMEOUT;
-use crate::{host, process_setup};
+use crate::process_setup;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -63,12 +63,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     // The settings can also come from the configuration of a Redis.
     let redis = sources.redis()?;
     let set_aside = sources.set_aside_removed_node(&redis)?;
-    let (mut settings, mut sources) = sources.settings(&redis)?;
-
-    // Lower the settings that do not fit this machine. The result is a list of warnings.
-    let lowered = host::fit(&mut settings.node, &mut sources).map_err(crate::config::invalid_config)?;
-    settings.node.sources = sources;
-    let security = crate::config::security(&settings)?;
+    let Prepared { settings, security, warnings } = sources.prepare(&redis)?;
 
     process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
 
@@ -80,7 +75,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
 
-    for warning in crate::config::environment_warnings().iter().chain(&redis.warnings).chain(&lowered) {
+    for warning in crate::config::environment_warnings().iter().chain(&redis.warnings).chain(&warnings) {
         warn!("{warning}");
     }
     if let Some(dir) = set_aside {
