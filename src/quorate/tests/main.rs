@@ -42,6 +42,7 @@ mod replacing_redis;
 mod request_tracing;
 mod resp;
 mod restore;
+mod settings_input;
 mod shared_resources;
 mod single_node;
 mod support;

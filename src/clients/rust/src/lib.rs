@@ -63,6 +63,8 @@ mod many;
 mod near_cache;
 mod operation;
 mod options;
+#[doc(hidden)]
+pub mod pem;
 mod pool;
 mod problem_type;
 mod random;

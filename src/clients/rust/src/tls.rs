@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
 use crate::ClientError;
+use crate::pem::{self, PemError};
 
 /// Returns a configuration for [`ClientOptions::tls`](crate::ClientOptions::tls). It trusts the CAs in
 /// `ca_file`, or else the system's. `cert_and_key` names the files of a client certificate and its private
@@ -25,7 +24,7 @@ pub fn tls_from_files(
     let mut roots = RootCertStore::empty();
     match ca_file {
         Some(path) => {
-            for certificate in certificates(path)? {
+            for certificate in read(path, pem::certificates)? {
                 roots.add(certificate).map_err(|error| unusable(path, &error))?;
             }
         }
@@ -35,8 +34,8 @@ pub fn tls_from_files(
     let Some((cert_file, key_file)) = cert_and_key else {
         return Ok(Arc::new(trusting(roots).with_no_client_auth()));
     };
-    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(key_file, &error))?;
-    let config = trusting(roots).with_client_auth_cert(certificates(cert_file)?, key);
+    let key = read(key_file, pem::private_key)?;
+    let config = trusting(roots).with_client_auth_cert(read(cert_file, pem::certificates)?, key);
     config.map(Arc::new).map_err(|error| unusable(key_file, &error))
 }
 
@@ -66,13 +65,9 @@ pub(crate) fn system_roots() -> RootCertStore {
     roots
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = read.map_err(|error| unusable(path, &error))?;
-    if certificates.is_empty() {
-        return Err(unusable(path, &"it contains no certificate in PEM format"));
-    }
-    Ok(certificates)
+fn read<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, ClientError> {
+    let file = std::fs::read(path).map_err(|error| unusable(path, &error))?;
+    parse(&file).map_err(|error| unusable(path, &error))
 }
 
 fn unusable(path: &Path, reason: &dyn fmt::Display) -> ClientError {

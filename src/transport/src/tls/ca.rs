@@ -2,6 +2,7 @@
 //!
 //! It does no I/O and reads no clock: the caller provides the time and handles the files.
 
+use quorate_client::pem::{self, PemError};
 use quorate_runtime::random;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -36,8 +37,14 @@ pub struct Issued {
 
 /// The reason why a certificate cannot be made.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CaError(#[from] rcgen::Error);
+pub enum CaError {
+    /// A given certificate or key is not in PEM form.
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    /// A certificate, a key or a name cannot be used.
+    #[error(transparent)]
+    Unusable(#[from] rcgen::Error),
+}
 
 /// A CA with its private key.
 pub struct CertificateAuthority {
@@ -67,7 +74,8 @@ impl CertificateAuthority {
     ///
     /// If the certificate or the key cannot be parsed.
     pub fn open(certificate: &str, key: &str) -> Result<Self, CaError> {
-        let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
+        let chain = pem::certificates(certificate.as_bytes())?;
+        let issuer = Issuer::from_ca_cert_der(&chain[0], key_pair(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })
     }
 
@@ -109,7 +117,7 @@ impl CertificateAuthority {
         purpose: CertificatePurpose,
         validity: Validity,
     ) -> Result<String, CaError> {
-        let key = KeyPair::from_pem(key)?;
+        let key = key_pair(key)?;
         let mut params = named(name, validity);
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.use_authority_key_identifier_extension = true;
@@ -122,6 +130,10 @@ impl CertificateAuthority {
         };
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
+}
+
+fn key_pair(key: &str) -> Result<KeyPair, CaError> {
+    Ok(KeyPair::try_from(&pem::private_key(key.as_bytes())?)?)
 }
 
 /// Returns the parameters that all certificates have. The serial number is random. By default rcgen derives

@@ -2,8 +2,7 @@
 
 use std::net::IpAddr;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use quorate_client::pem::{self, PemError};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -29,9 +28,9 @@ pub struct Certificate {
 /// The reason why bytes are not a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotACertificate {
-    /// The text has no certificate in PEM form.
-    #[error("no certificate in PEM form")]
-    Pem,
+    /// The text has no certificate in PEM form, or one that cannot be read.
+    #[error(transparent)]
+    Pem(#[from] PemError),
     /// The certificate is damaged or of an unknown kind.
     #[error("not a certificate: {0}")]
     Der(String),
@@ -44,13 +43,8 @@ impl Certificate {
     ///
     /// [`NotACertificate::Pem`] if the text is malformed or has no certificate, and otherwise as for
     /// [`Self::of`].
-    pub fn all(pem: &[u8]) -> Result<Vec<Self>, NotACertificate> {
-        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-        let found = found.map_err(|_| NotACertificate::Pem)?;
-        if found.is_empty() {
-            return Err(NotACertificate::Pem);
-        }
-        found.iter().map(|der| Self::of(der)).collect()
+    pub fn all(file: &[u8]) -> Result<Vec<Self>, NotACertificate> {
+        pem::certificates(file)?.iter().map(|der| Self::of(der)).collect()
     }
 
     /// Reads the certificate in these bytes (DER form).
@@ -143,7 +137,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_certificates() {
-        assert_eq!(Certificate::all(b"hello"), Err(NotACertificate::Pem));
+        assert_eq!(Certificate::all(b"hello"), Err(NotACertificate::Pem(PemError::NoCertificate)));
         assert!(matches!(Certificate::of(b"hello"), Err(NotACertificate::Der(_))));
         let broken = b"-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n";
         assert!(matches!(Certificate::all(broken), Err(NotACertificate::Der(_))));

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use quorate_client::pem;
 use quorate_config::TlsFiles;
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
@@ -45,8 +45,7 @@ impl Contents {
     }
 
     pub(super) fn key(&self, files: &TlsFiles) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let reason = |error| content(&files.key, format!("no private key in PEM form: {error}"));
-        PrivateKeyDer::from_pem_slice(&self.key).map_err(reason)
+        pem::private_key(&self.key).map_err(|error| content(&files.key, error.to_string()))
     }
 
     /// Returns the certificates in the CA file, or none if there is no such file.
@@ -72,20 +71,15 @@ pub(super) fn bytes(path: &Path) -> Result<Vec<u8>, TlsError> {
     }
 }
 
-/// Returns the certificates in `pem`. There is at least one.
-pub(super) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(content(path, "no certificate in PEM form".into())),
-        Ok(found) => Ok(found),
-        Err(error) => Err(content(path, format!("no certificate in PEM form: {error}"))),
-    }
+/// Returns the certificates in `file`. There is at least one.
+fn certificates(file: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pem::certificates(file).map_err(|error| content(path, error.to_string()))
 }
 
-/// Returns the CAs in `pem`. There is at least one.
-pub(super) fn roots(pem: &[u8], path: &Path) -> Result<RootCertStore, TlsError> {
+/// Returns the CAs in `file`. There is at least one.
+pub(super) fn roots(file: &[u8], path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem, path)? {
+    for certificate in certificates(file, path)? {
         let reason = |error| content(path, format!("invalid CA certificate: {error}"));
         roots.add(certificate).map_err(reason)?;
     }

@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_cli_io::error::{Exit, Failure};
+use quorate_config::text_file;
 use quorate_transport::tls::ca::{CertificateAuthority, Issued};
 
 use super::failed;
@@ -91,10 +92,12 @@ impl TlsDir {
 }
 
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(file).map_err(|error| {
-        let exit = if error.kind() == ErrorKind::NotFound { Exit::NotFound } else { Exit::Error };
-        Failure::new(exit, "Cannot read a file", format!("{}: {error}", file.display()))
-    })
+    text_file::read_to_string(file).map_err(|error| unreadable(file, &error))
+}
+
+pub(super) fn unreadable(file: &Path, error: &std::io::Error) -> Failure {
+    let exit = if error.kind() == ErrorKind::NotFound { Exit::NotFound } else { Exit::Error };
+    Failure::new(exit, "Cannot read a file", format!("{}: {error}", file.display()))
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {

@@ -7,13 +7,14 @@ use quorate_transport::tls::certificate::{Certificate, date};
 use serde_json::json;
 
 use super::ShowArgs;
-use super::cert_dir::read;
+use super::cert_dir::unreadable;
 
 pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     let mut all = Vec::new();
     for file in &args.files {
         let file_name = file.display().to_string();
-        let found = Certificate::all(read(file)?.as_bytes())
+        let content = std::fs::read(file).map_err(|error| unreadable(file, &error))?;
+        let found = Certificate::all(&content)
             .map_err(|error| Failure::error("Invalid certificate", format!("{file_name}: {error}")))?;
         all.extend(found.into_iter().map(|certificate| (file_name.clone(), certificate)));
     }
