@@ -99,45 +99,14 @@ async fn attempt_fill(
         return Ok(Attempted::Wait(Awaited::FillLease(key, waiter)));
     }
 
-    Ok(Attempted::Reply(fill_reply(found.entry, token_of(lease))))
-}
-
-/// Returns the reply to a [`FillPlan`] that does not wait, and whose key has been read together with those of
-/// the later commands.
-pub(crate) async fn fill_in_series(node: &ClusterNode, fill: FillPlan, found: Result<ReadOk>) -> Value {
-    let first = match found {
-        Ok(first) if first.is_fresh(fill.refresh) => return fill_reply(first.entry, Some(0)),
-        Ok(first) => first,
-        Err(error) => return error.into(),
-    };
-
-    let now = Instant::now();
-    let options = FillOptions { lease_ttl: fill.lease_ttl, wait_until: now, refresh: fill.refresh };
-    let deadline = now + node.request_timeout();
-    let version = first.entry.as_ref().map(|entry| entry.version);
-    let attempt = node.fill_leases().try_fill("", &fill.key, Some(first.clone()), options, deadline).await;
-
-    match attempt {
-        // Another client has stored the key meanwhile. Its value would be newer than the replies to the
-        // later commands, so the reply is the one from before: someone else is fetching the key.
-        Ok(FillAttempt { found, lease: FillLease::NotNeeded | FillLease::Busy, .. })
-            if found.entry.as_ref().map(|entry| entry.version) != version =>
-        {
-            fill_reply(first.entry, None)
-        }
-        Ok(FillAttempt { found, lease, .. }) => fill_reply(found.entry, token_of(lease)),
-        Err(error) => error.into(),
-    }
-}
-
-/// The client fetches the value if it gets a token other than 0. No token means that another client has the
-/// fill lease.
-fn token_of(lease: FillLease) -> Option<u64> {
-    match lease {
+    // The client fetches the value if it gets a token other than 0. No token means that another client has
+    // the fill lease.
+    let token = match lease {
         FillLease::NotNeeded => Some(0),
         FillLease::Granted(token) => Some(token),
         FillLease::Busy => None,
-    }
+    };
+    Ok(Attempted::Reply(fill_reply(found.entry, token)))
 }
 
 /// Returns the builder of the reply to a [`FillPlan`] whose first read finds a fresh value.

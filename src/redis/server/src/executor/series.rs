@@ -4,30 +4,23 @@
 //! | Command | What the calls share |
 //! |---|---|
 //! | `SMOVE` between groups | One cross-group transaction |
-//! | `CACHE.GET` with `FILL`, without `WAIT` | The read, and the log entries that acquire the fill leases |
 //! | `PUBLISH` | The broadcast to the other nodes |
 //!
 //! Each function gets the rest of the pipeline, whose first command has passed all checks. It executes at
 //! least that one, and returns how many it has executed.
 
-use std::collections::BTreeSet;
-
 use bytes::BytesMut;
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate_commands::plan::{FillPlan, Plan, WaitPlan};
 use quorate_commands::planners::spec::DataCommand;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_runtime::task_supervision::YieldBudget;
-use quorate_state::map::ValuePart;
 
 use super::Executor;
 use crate::command_table;
 use crate::limits::{SCRIPT_BATCH_MAX, SERIES_COMMANDS_MAX, SUBSCRIBER_BACKLOG_BYTES};
 use crate::scripting::commands as script;
 use crate::server::pubsub;
-use crate::waiting;
 
 impl Executor<'_> {
     /// Executes `SMOVE`s on one overlay, which checks the permissions for their keys.
@@ -42,44 +35,6 @@ impl Executor<'_> {
             self.series(row, frames).take(SCRIPT_BATCH_MAX).map(|frame| frame[1..].to_vec()).collect();
         let replies = script::execute_series(&mut self.call(&[]), command, calls).await;
         self.send_series(row, replies, out).await
-    }
-
-    /// Reads the keys in order, and then acquires the fill leases of the missing ones concurrently.
-    pub(super) async fn run_fills(
-        &mut self,
-        command: &'static DataCommand,
-        first: FillPlan,
-        row: Option<usize>,
-        frames: &[Frame],
-        out: &mut BytesMut,
-    ) -> usize {
-        // Of two calls for one key, the earlier must get the lease, so a repeated key ends the series.
-        let mut keys = BTreeSet::from([first.key.clone()]);
-        let later = self.series(row, frames).skip(1).map_while(|frame| self.plan_fill(command, frame));
-        let later = later.take_while(|fill| keys.insert(fill.key.clone()));
-        let fills: Vec<FillPlan> = std::iter::once(first).chain(later).collect();
-
-        // The results may end early, to limit their size.
-        let reads: Vec<_> = fills.iter().map(|fill| self.read(fill.key.clone(), ValuePart::Full)).collect();
-        let found = self.node.read_pipeline(&reads, 1, self.deadline).await.results;
-
-        let node = self.node;
-        let attempts = fills
-            .into_iter()
-            .zip(found)
-            .map(|(fill, found)| waiting::fill_in_series(node, fill, found).boxed());
-        let replies = join_all(attempts).await;
-        self.send_series(row, replies, out).await
-    }
-
-    /// Returns the plan of a permitted `CACHE.GET` that has `FILL` and does not wait.
-    fn plan_fill(&self, command: &'static DataCommand, frame: &Frame) -> Option<FillPlan> {
-        let plan = command.plan(&self.context, &frame[1..]).ok()?;
-        self.guard().check_plan(&command.spec, &frame[1..], &self.context, &plan).ok()?;
-        match plan {
-            Plan::Wait(WaitPlan::Fill(fill)) if fill.wait.is_zero() => Some(fill),
-            _ => None,
-        }
     }
 
     /// Publishes all messages in order, and only then waits for the other nodes.
