@@ -6,6 +6,7 @@
 //! - [`blocking::run`] runs blocking work. Call it instead of `spawn_blocking`, so that the simulator can run
 //!   the work inline.
 //! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
+//! - [`durable`] writes files and creates directories so that they survive a power loss.
 //! - [`outcome::Outcome`] states whether a failed write may have been applied.
 //! - [`time`] has a type for each of the four clocks.
 //! - [`version::ClusterVersion`] selects the formats and the behaviour that all nodes of a cluster use.
@@ -23,6 +24,7 @@
 pub mod blocking;
 pub mod chunk_size;
 pub mod codec;
+pub mod durable;
 pub mod integer;
 pub mod key;
 pub mod limits;

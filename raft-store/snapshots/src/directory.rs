@@ -18,12 +18,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use quorate_primitives::durable;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
@@ -72,14 +72,14 @@ impl SnapshotDir {
     /// unfinished.
     pub(crate) fn lock(root: &Path) -> Result<Self> {
         let context = |error| SnapshotError::failed(format!("preparing {}", root.display()), error);
-        fs::create_dir_all(root).map_err(context)?;
+        durable::create_dir(root, 0o777).map_err(context)?;
         let lock = File::create(root.join("LOCK")).map_err(context)?;
         if !try_lock(&lock).map_err(context)? {
             return Err(SnapshotError::InUse(root.to_owned()));
         }
         // A database may have been renamed just before a crash. Sync first, so that a later power loss cannot
         // restore the old name for a directory that is partly deleted below.
-        sync(root).map_err(context)?;
+        durable::sync(root).map_err(context)?;
         let links = Mutex::new(scan_databases(root).map_err(context)?);
         let corrupt = entries(root).map_err(context)?.into_iter().filter(|(_, name)| name.ends_with(CORRUPT));
         let corrupt_before = Mutex::new(corrupt.map(|(path, _)| path).collect());
@@ -123,10 +123,9 @@ impl SnapshotDir {
     /// Syncs a newly built database directory and durably renames it to its final path.
     fn finish(&self, from: &Path, to: &Path) -> io::Result<()> {
         for part in [COOKIE, SLABS, METADATA, ""] {
-            File::open(from.join(part))?.sync_all()?;
+            durable::sync(&from.join(part))?;
         }
-        fs::rename(from, to)?;
-        sync(&self.root)
+        durable::rename(from, to)
     }
 
     /// Creates the reserve file if it is missing, such as after it was deleted to free space.
@@ -135,13 +134,9 @@ impl SnapshotDir {
         if path.exists() {
             return Ok(());
         }
-        let write = || {
-            let mut file = File::create(&path)?;
-            file.write_all(&vec![0; RESERVE_BYTES])?;
-            file.sync_all()
-        };
+        let written = fs::write(&path, vec![0; RESERVE_BYTES]).and_then(|()| durable::sync(&path));
         // An incomplete file would be mistaken for the whole reserve.
-        write().or_else(|error| fs::remove_file(&path).and(Err(error)))
+        written.or_else(|error| fs::remove_file(&path).and(Err(error)))
     }
 }
 
@@ -177,8 +172,7 @@ impl DatabaseBackend for SnapshotDir {
         // The database is renamed first, and durably, because it must never be found with only some of its
         // files.
         let unfinished = self.unfinished(number)?;
-        fs::rename(path, &unfinished)?;
-        sync(&self.root)?;
+        durable::rename(&path, &unfinished)?;
 
         // `File::create` truncates the files, which frees their space although a handle may still have them
         // open.
@@ -197,8 +191,7 @@ impl DatabaseBackend for SnapshotDir {
             for path in std::mem::take(&mut *self.corrupt_before.lock()) {
                 fs::remove_dir_all(path)?;
             }
-            fs::rename(self.path(number), &destination)?;
-            sync(&self.root)
+            durable::rename(&self.path(number), &destination)
         };
         move_there()
             .map_err(|error| SnapshotError::failed(format!("creating {}", destination.display()), error))?;
@@ -228,10 +221,6 @@ impl DatabaseBackend for SnapshotDir {
     fn name(&self) -> String {
         self.root.display().to_string()
     }
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 fn try_lock(file: &File) -> io::Result<bool> {
@@ -356,8 +345,10 @@ fn ensure_metadata_log(metadata: &Path) -> io::Result<()> {
     };
     match (newest("snapshot_"), newest("log_")) {
         (Some(snapshot), log) if log <= Some(snapshot) => {
-            File::create(metadata.join(format!("log_{:016x}", snapshot + 1)))?.sync_all()?;
-            File::open(metadata)?.sync_all()
+            let log = metadata.join(format!("log_{:016x}", snapshot + 1));
+            File::create(&log)?;
+            durable::sync(&log)?;
+            durable::sync_name(&log)
         }
         _ => Ok(()),
     }

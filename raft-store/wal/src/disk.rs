@@ -117,7 +117,7 @@ impl FsDisk {
     pub fn lock(dir: &Path) -> Result<Self, WalError> {
         let name = dir.display().to_string();
         let file = (|| {
-            create_durably(dir)?;
+            quorate_primitives::durable::create_dir(dir, 0o777)?;
             OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK_FILE))
         })()
         .map_err(WalError::io(&name))?;
@@ -137,14 +137,6 @@ impl FsDisk {
         }
         Err(WalError::Locked { dir: name })
     }
-}
-
-/// Creates `dir` and its missing parents, and makes their names durable.
-fn create_durably(dir: &Path) -> io::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    let absent = dir.ancestors().take_while(|path| !path.exists()).count();
-    fs::create_dir_all(&dir)?;
-    dir.ancestors().skip(1).take(absent).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Reports a lack of file descriptors as an exceeded quota, so that the log retries as it does on a full

@@ -145,6 +145,16 @@ fn only_one_module_spawns_blocking_tasks() {
 }
 
 #[test]
+fn only_one_module_makes_files_durable() {
+    // The log has its own disk interface, so that tests can cut its power.
+    assert_unused(
+        "sync_all",
+        PRODUCT,
+        &["raft-store/primitives/src/durable.rs", "raft-store/wal/src/disk.rs"],
+    );
+}
+
+#[test]
 fn nothing_depends_on_hash_map_order() {
     for word in ["HashMap", "HashSet"] {
         assert_unused(word, PRODUCT, &[]);

@@ -1,14 +1,14 @@
 //! Backup storage in a local directory. A backup is renamed to its final name once it is durable.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::{Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
 use quorate_primitives::blocking;
+use quorate_primitives::durable::{self, NewFile};
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 /// An unfinished file that has not been modified for this long is considered abandoned.
@@ -21,7 +21,7 @@ const DIR_MODE: u32 = 0o700;
 /// A backup that is being written.
 #[derive(Debug)]
 pub(super) struct DirWriter {
-    file: Option<File>,
+    file: Option<NewFile>,
     path: PathBuf,
 }
 
@@ -75,11 +75,11 @@ impl DirWriter {
     /// behind.
     pub(super) async fn create(dir: &Path, name: &str) -> io::Result<Self> {
         let path = dir.join(format!("{name}{UNFINISHED}"));
-        let new = path.clone();
+        let (unfinished, finished) = (path.clone(), dir.join(name));
         let file = run_at(dir, move |dir| {
-            DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
+            durable::create_dir(dir, DIR_MODE)?;
             remove_abandoned(dir)?;
-            File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(new)
+            NewFile::create_via(unfinished, &finished, FILE_MODE)
         });
         Ok(Self { file: Some(file.await?), path })
     }
@@ -90,25 +90,19 @@ impl DirWriter {
         Ok(())
     }
 
-    /// Syncs the file, renames it to its final name, and syncs the directory.
+    /// Makes the file durable under its final name.
     pub(super) async fn finish(mut self) -> io::Result<()> {
         let file = self.file.take().ok_or_else(|| io::Error::other("an earlier backup write failed"))?;
-        run_at(&self.path, move |unfinished| {
-            file.sync_all()?;
-            let name = unfinished.to_string_lossy();
-            let finished = PathBuf::from(name.strip_suffix(UNFINISHED).unwrap_or(&name));
-            fs::rename(unfinished, &finished)?;
-            finished.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-        })
-        .await
+        run_at(&self.path, move |_| file.commit()).await
     }
 }
 
 impl Drop for DirWriter {
     fn drop(&mut self) {
-        // Delete the temporary file. If `finish` has renamed it, this does nothing.
-        let path = std::mem::take(&mut self.path);
-        blocking::spawn(move || drop(fs::remove_file(path)));
+        // Dropping an unfinished file deletes it, which blocks.
+        if let Some(file) = self.file.take() {
+            blocking::spawn(move || drop(file));
+        }
     }
 }
 

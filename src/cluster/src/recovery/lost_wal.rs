@@ -6,13 +6,12 @@
 //! repaired automatically.)
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
 use quorate_node::storage::identity::IdentityFile;
-use quorate_primitives::NodeId;
+use quorate_primitives::{NodeId, durable};
 use quorate_runtime::random;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 use rustix::io::Errno;
@@ -134,10 +133,8 @@ pub fn set_aside_path(data_dir: &Path) -> anyhow::Result<PathBuf> {
 pub fn set_aside(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let aside = set_aside_path(data_dir)?;
     ensure!(aside.parent().is_some(), "{} has no parent directory", data_dir.display());
-    fs::rename(data_dir, &aside)
+    durable::rename(data_dir, &aside)
         .with_context(|| format!("moving {} to {}", data_dir.display(), aside.display()))?;
-    let parent = aside.parent().context("the path has no parent directory")?;
-    File::open(parent)?.sync_all()?;
     Ok(aside)
 }
 

@@ -5,14 +5,14 @@
 //! A node of a larger cluster writes no automatic dumps, because each node would copy the whole cluster.
 
 use std::convert::Infallible;
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 
 use quorate_cluster::ClusterNode;
 use quorate_config::Config;
 use quorate_node::storage::{SaveContent, SaveError};
-use quorate_primitives::blocking;
+use quorate_primitives::{blocking, durable};
 use quorate_redis_server::DumpWriter;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
@@ -121,7 +121,7 @@ impl Dumps {
     /// Renames the dump, which nothing keeps current any more, so that a job that only copies it fails.
     async fn set_aside(&self) {
         let (path, kept) = (self.path.clone(), self.path.with_added_extension(LAST_DUMP));
-        let renamed = blocking::run(move || fs::rename(path, kept))
+        let renamed = blocking::run(move || durable::rename(&path, &kept))
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
 

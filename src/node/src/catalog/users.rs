@@ -9,8 +9,6 @@
 //! the meta group's time.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::slice;
 use std::sync::Arc;
@@ -24,8 +22,8 @@ use quorate_auth::{
     RuleError, UNBOUND_NAMESPACE, User, UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_config::{Config, Secret, text_file};
-use quorate_primitives::blocking;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_primitives::{blocking, durable};
 use quorate_runtime::{clock, random};
 use quorate_state::command::{Condition, Content};
 use quorate_state::map::{Entry, Lookup};
@@ -588,19 +586,8 @@ fn refusal(error: RegistryError) -> Error {
 /// Replaces a file atomically and durably. Only its owner may read it.
 pub(super) async fn write_file(path: PathBuf, text: String) -> Result<()> {
     let write = move || {
-        let temporary = path.with_extension(format!("{:016x}.tmp", random::bits64()));
-        let replace = || {
-            let mut file =
-                std::fs::File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            std::fs::File::open(Path::new(".").join(&path).parent().unwrap_or(&path))?.sync_all()
-        };
-        replace().map_err(|error| {
-            let _ = std::fs::remove_file(&temporary);
-            conflict(format!("cannot write {}: {error}", path.display()))
-        })
+        durable::write(&path, text.as_bytes(), 0o600)
+            .map_err(|error| conflict(format!("cannot write {}: {error}", path.display())))
     };
     blocking::run(write).await.map_err(|error| Error::internal(error.to_string()))?
 }

@@ -7,14 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::fs::File;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
+use quorate_primitives::durable::{self, NewFile};
 use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{DuplicatedNodes, Move, MoveId};
@@ -507,14 +506,9 @@ impl IdentityFile {
     /// Replaces the identity file atomically, by renaming a new file over it. After a crash, either the old
     /// or the new file exists.
     fn replace_atomically(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
-        let new = self.path.with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
+        let mut file = NewFile::create_via(self.path.with_extension("new"), &self.path, FILE_MODE)?;
         file.write_all(&serde_json::to_vec_pretty(identity)?)?;
-        file.sync_all()?;
-        fs::rename(&new, &self.path)?;
-        let dir = self.path.parent().context("the identity file has no parent directory")?;
-        File::open(dir)?.sync_all()?;
-        Ok(())
+        Ok(file.commit()?)
     }
 }
 
@@ -542,9 +536,7 @@ pub fn set_aside_removed_node(data_dir: &Path) -> anyhow::Result<Option<PathBuf>
         // The identity moves last, so that a new node never finds the log of the old one.
         for name in NODE_DATA {
             if data_dir.join(name).try_exists()? {
-                fs::rename(data_dir.join(name), aside.join(name))?;
-                File::open(&aside)?.sync_all()?;
-                File::open(data_dir)?.sync_all()?;
+                durable::rename(&data_dir.join(name), &aside.join(name))?;
             }
         }
         anyhow::Ok(())
@@ -562,10 +554,8 @@ pub(super) fn is_own_entry(name: &str) -> bool {
 /// creator may have crashed before doing so. Losing the directory in a power failure would lose the node's
 /// votes.
 pub(super) fn create_durably(dir: &Path) -> std::io::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    let absent = dir.ancestors().take_while(|path| !path.exists()).count();
-    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&dir)?;
-    dir.ancestors().skip(1).take(absent.max(1)).try_for_each(|parent| File::open(parent)?.sync_all())
+    durable::create_dir(dir, DIRECTORY_MODE)?;
+    durable::sync_name(dir)
 }
 
 fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {

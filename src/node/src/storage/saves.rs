@@ -2,7 +2,7 @@
 //! With `--dbfilename`, a save also writes a *dump*, a file in Redis's RDB format. A single node also
 //! writes its dump automatically, and then takes no snapshots.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate_config::Config;
 use quorate_config::saves::{SavePoints, ShutdownSave};
+use quorate_primitives::durable::NewFile;
 use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, task};
@@ -314,20 +315,19 @@ impl Storage {
         times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(UnixTime::ZERO)
     }
 
-    /// Renames the synced file `finished` to `dump`. The fingerprint of the new file is recorded first, so
+    /// Commits `finished`, which replaces the dump. The fingerprint of the new file is recorded first, so
     /// that after a crash the next start recognises the dump, whether it is the old or the new one. Blocks
     /// on the disk.
     ///
     /// # Errors
     /// If the file cannot be recorded or renamed.
-    pub fn replace_dump(&self, finished: &Path, dump: &Path) -> anyhow::Result<()> {
-        let old = dump_fingerprint(dump).ok();
-        let new = dump_fingerprint(finished)?;
+    pub fn replace_dump(&self, finished: NewFile) -> anyhow::Result<()> {
+        let old = dump_fingerprint(finished.destination()).ok();
+        let new = dump_fingerprint(finished.temporary())?;
         let mut known = self.identity.lock().identity.known_dumps.clone();
         known.insert(new.clone());
         self.identity.lock().set_known_dumps(known.clone())?;
-        fs::rename(finished, dump)?;
-        File::open(dump.parent().unwrap_or(dump))?.sync_all()?;
+        finished.commit()?;
         // Forget the old dump. If an operator puts it back and expects it to be loaded, the next start must
         // see an unknown file, so that it can report that the file is not loaded.
         known.retain(|fingerprint| *fingerprint == new || Some(fingerprint) != old.as_ref());

@@ -12,7 +12,7 @@ mod loader;
 mod old_files;
 mod redis_files;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -25,7 +25,7 @@ use quorate_config::online::EVICTION_POLICY;
 use quorate_config::resource_plan::VALUE_COPIES;
 use quorate_config::units::format_bytes;
 use quorate_node::storage::{DirectoryLock, Generation};
-use quorate_primitives::blocking;
+use quorate_primitives::{blocking, durable};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -86,10 +86,8 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         runtime.block_on(load_into_private_node(config, &files)).map_err(with_remedy)?;
         drop(runtime);
 
-        fs::rename(data_dir.join(PARTIAL), data_dir.join(COMPLETE)).map_err(in_data_dir)?;
-        // Sync the directory. Otherwise a power loss could undo the import, but not the renaming of
-        // its files.
-        File::open(data_dir).and_then(|dir| dir.sync_all()).map_err(in_data_dir)?;
+        // Without a sync, a power loss could undo the import, but not the renaming of its files.
+        durable::rename(&data_dir.join(PARTIAL), &data_dir.join(COMPLETE)).map_err(in_data_dir)?;
     }
 
     // If `node.json` is gone, an earlier start has set the files of Redis aside and has begun the move.
@@ -221,7 +219,7 @@ async fn load(node: &ClusterNode, files: &RedisFiles, policy: EvictionPolicy) ->
 /// Moves the contents of the complete import into the data directory. May be repeated after a crash.
 fn move_into_place(data_dir: &Path) -> io::Result<()> {
     let complete = data_dir.join(COMPLETE);
-    let sync = || File::open(data_dir)?.sync_all();
+    let sync = || durable::sync(data_dir);
     sync()?;
     for entry in fs::read_dir(&complete)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();

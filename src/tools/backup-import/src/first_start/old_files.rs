@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use quorate_cli_io::error::Failure;
 use quorate_config::Config;
 use quorate_node::storage::{IdentityFile, dump_fingerprint};
+use quorate_primitives::durable;
 use tracing::{info, warn};
 
 /// The extension that a file of Redis gets when the node takes its place.
@@ -36,6 +37,7 @@ pub(super) fn set_aside(config: &Config, node_dir: &Path) -> Result<(), Failure>
         }
         match fs::rename(moved, &kept) {
             Ok(()) => {
+                durable::sync_name(&kept)?;
                 info!(file = %kept.display(), "renamed the data of Redis, which gets no further writes")
             }
             Err(error) => {

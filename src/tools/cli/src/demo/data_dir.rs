@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_cli_io::error::Failure;
-use quorate_primitives::NodeId;
+use quorate_primitives::{NodeId, durable};
 use tempfile::TempDir;
 
 use super::plan::DemoPlan;
@@ -23,7 +23,7 @@ impl DemoDir {
         let unusable = |error: std::io::Error| {
             Failure::usage("--data-dir cannot be used", format!("{}: {error}", path.display()))
         };
-        std::fs::create_dir_all(&path).map_err(unusable)?;
+        durable::create_dir(&path, 0o777).map_err(unusable)?;
         Ok(Self::Kept(path.canonicalize().map_err(unusable)?))
     }
 

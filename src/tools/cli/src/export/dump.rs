@@ -1,7 +1,6 @@
 //! Writes the RDB dump of a save. The node takes a backup of its own cluster, and encodes it
 //! as `quorate export --rdb` does.
 
-use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +9,7 @@ use quorate_cli_io::progress::Counter;
 use quorate_cluster::ClusterNode;
 use quorate_node::storage::{DumpFuture, free_bytes};
 use quorate_primitives::blocking;
+use quorate_primitives::durable::NewFile;
 use quorate_state::rdb::FieldTtlUnsupported;
 use tokio::time::Instant;
 
@@ -22,34 +22,30 @@ use crate::program_name;
 /// 7.0 first, and starts again with a newer one if a hash has field TTLs.
 pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
     Box::pin(async move {
-        // A fixed temporary name is safe, because only one save runs at a time. It also overwrites any file
-        // that a crash has left.
-        let unfinished = path.with_added_extension("tmp");
-        let mut written = write(&node, &unfinished, RdbServer::Redis70).await;
+        let mut written = write(&node, &path, RdbServer::Redis70).await;
         if written.as_ref().is_err_and(anyhow::Error::is::<FieldTtlUnsupported>) {
             let server =
                 if program_name::is_valkey_server() { RdbServer::Valkey9 } else { RdbServer::Redis74 };
-            written = write(&node, &unfinished, server).await;
+            written = write(&node, &path, server).await;
         }
         let finish = move || {
-            let replaced =
-                written.and_then(|omitted| node.storage().replace_dump(&unfinished, &path).map(|()| omitted));
-            replaced.map_err(|error| {
-                // The file does not exist if creating it has failed.
-                let _ = fs::remove_file(&unfinished);
-                anyhow!("{}: {error:#}", path.display())
-            })
+            written
+                .and_then(|(file, omitted)| node.storage().replace_dump(file).map(|()| omitted))
+                .map_err(|error| anyhow!("{}: {error:#}", path.display()))
         };
         blocking::run(finish).await?
     })
 }
 
-/// Writes a new file, and returns the namespaces that it omits.
-async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Result<Vec<String>> {
+/// Writes a new file for `path`, and returns it with the namespaces that it omits.
+async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Result<(NewFile, Vec<String>)> {
     let args = ExportArgs { rdb: Some(path.to_owned()), rdb_for: server, ..ExportArgs::default() };
     let config = node.config();
+
+    // A fixed temporary name is safe, because only one save runs at a time.
     let path = path.to_owned();
-    let file = blocking::run(move || File::create(path)).await??;
+    let create = move || NewFile::create_via(path.with_added_extension("tmp"), &path, 0o666);
+    let file = blocking::run(create).await??;
     let mut dump = UnfinishedDump {
         export: Export::new(args, Counter::default()),
         file,
@@ -67,7 +63,7 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
             blocking::run(move || dump.append(&frame).map(|omitted| (dump, omitted))).await??;
         node.storage().count_dump_progress();
         if let Some(omitted) = omitted {
-            return Ok(omitted);
+            return Ok((same.file, omitted));
         }
         dump = same;
     }
@@ -75,7 +71,7 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
 
 struct UnfinishedDump {
     export: Export,
-    file: File,
+    file: NewFile,
     unsynced_bytes: usize,
     data_dir: PathBuf,
     /// The disk space that must stay free, because the node would otherwise refuse writes.
@@ -83,8 +79,7 @@ struct UnfinishedDump {
 }
 
 impl UnfinishedDump {
-    /// Writes a frame of the backup. After the last one, the file is durable, and the result has the omitted
-    /// namespaces.
+    /// Writes a frame of the backup. After the last one, the result has the omitted namespaces.
     fn append(&mut self, frame: &[u8]) -> anyhow::Result<Option<Vec<String>>> {
         let mut out = Vec::new();
         let pushed = self.export.push(frame, &mut out);
@@ -100,8 +95,8 @@ impl UnfinishedDump {
         self.file.write_all(&out)?;
 
         self.unsynced_bytes += out.len();
-        if end.is_some() || self.unsynced_bytes >= DUMP_UNSYNCED_BYTES_MAX {
-            self.file.sync_all()?;
+        if self.unsynced_bytes >= DUMP_UNSYNCED_BYTES_MAX {
+            self.file.as_file().sync_data()?;
             self.unsynced_bytes = 0;
         }
 

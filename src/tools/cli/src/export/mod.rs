@@ -24,10 +24,10 @@ use quorate_client::ApiRequest;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_commands::protocol::encode;
 use quorate_http::write_exported;
+use quorate_primitives::durable::NewFile;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader};
 use quorate_state::map::CopiedKey;
-use tempfile::NamedTempFile;
 
 pub(crate) use self::dump::write_dump;
 use self::rdb::{RdbExport, RdbServer};
@@ -94,10 +94,9 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
         return Err(Failure::usage("Invalid --rdb", detail).hint("omit the name, and redirect stdout"));
     }
     // A failed export must not replace an earlier dump.
-    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(failed)?;
+    let mut file = NewFile::create(path, 0o600).map_err(failed)?;
     let omitted = export(&mut session, &args, |_, bytes| file.write_all(bytes)).await?;
-    file.as_file().sync_all().map_err(failed)?;
-    file.persist(path).map_err(|error| failed(error.error))?;
+    file.commit().map_err(failed)?;
 
     require_none_left_out(&omitted)
 }

@@ -13,8 +13,8 @@ use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
-use quorate_primitives::NodeId;
 use quorate_primitives::time::UnixTime;
+use quorate_primitives::{NodeId, durable};
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::SlotSpan;
 use serde_json::json;
@@ -81,7 +81,13 @@ fn warning(plan: &RecoveryPlan, lost_nodes: &[NodeId]) -> String {
 }
 
 fn write_report(report: &SurvivorReport, file: &Path) -> anyhow::Result<()> {
-    Ok(fs::write(file, serde_json::to_vec(report)?)?)
+    let json = serde_json::to_vec(report)?;
+
+    // A durable write would replace a device or a link, such as `/dev/stdout`, instead of writing to it.
+    if file.symlink_metadata().is_ok_and(|meta| !meta.is_file()) {
+        return Ok(fs::write(file, json)?);
+    }
+    Ok(durable::write(file, &json, 0o666)?)
 }
 
 fn read_report(file: &Path) -> anyhow::Result<SurvivorReport> {

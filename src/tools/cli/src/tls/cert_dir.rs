@@ -1,13 +1,14 @@
 //! A directory of certificates. Each certificate has the files `NAME.pem` and `NAME.key`; the CA's are named
 //! `ca`.
 
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::File;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_config::text_file;
+use quorate_primitives::durable::{self, NewFile};
 use quorate_transport::tls::ca::{CertificateAuthority, Issued};
 
 use super::failed;
@@ -28,7 +29,7 @@ impl TlsDir {
 
     pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
         let cannot = |error| failed(format!("{}: {error}", dir.display()));
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(cannot)?;
+        durable::create_dir(dir, 0o700).map_err(cannot)?;
         Ok(Self(dir.to_owned()))
     }
 
@@ -80,12 +81,10 @@ impl TlsDir {
     pub(super) fn replace(&self, name: &str, certificate: &str) -> Result<(), Failure> {
         let path = self.cert(name);
         let replace = || {
-            let mut file = tempfile::NamedTempFile::new_in(&self.0)?;
+            let mut file = NewFile::create(&path, PUBLIC)?;
             file.write_all(certificate.as_bytes())?;
             file.as_file().set_permissions(std::fs::Permissions::from_mode(PUBLIC))?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            std::io::Result::Ok(())
+            file.commit()
         };
         replace().map_err(|error| failed(format!("{}: {error}", path.display())))
     }
@@ -102,9 +101,9 @@ pub(super) fn unreadable(file: &Path, error: &std::io::Error) -> Failure {
 
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(file)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
+        // Claim the name first, so that an existing key is never replaced.
+        File::create_new(file)?;
+        durable::write(file, text.as_bytes(), mode)
     };
     write().map_err(|error| failed(format!("{}: {error}", file.display())))
 }
