@@ -1,9 +1,11 @@
 //! What systemd and Kubernetes rely on. `cluster-tests/python/deployment` tests the same with the real ones.
 
+use std::ffi::OsStr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Command;
 
 use serde_json::Value;
-use tokio::net::UnixDatagram;
 
 use crate::support::{Client, Process, Redis, eventually};
 
@@ -15,15 +17,20 @@ async fn nodes(client: &Client) -> Vec<Value> {
 async fn start_unit(flags: &[&str]) -> Process {
     let dir = quorate_test_dir::tempdir().unwrap();
     let path = dir.path().join("notify");
-    let socket = UnixDatagram::bind(&path).unwrap();
+    start_notifying(&UnixDatagram::bind(&path).unwrap(), path.as_os_str(), flags).await
+}
+
+/// Starts a node with `name` in `NOTIFY_SOCKET`, and returns it when `socket` has received `READY=1`.
+async fn start_notifying(socket: &UnixDatagram, name: &OsStr, flags: &[&str]) -> Process {
+    socket.set_nonblocking(true).unwrap();
     let any = "127.0.0.1:0";
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(["serve", "--resp-cluster=none", "--http", any, "--peer", any, "--resp", any]);
-    command.args(flags).env("NOTIFY_SOCKET", path);
+    command.args(flags).env("NOTIFY_SOCKET", name);
     let process = Process::spawn(command);
     let is_started = async || {
         let mut message = [0; 1024];
-        let len = socket.try_recv(&mut message).ok()?;
+        let len = socket.recv(&mut message).ok()?;
         message[..len].starts_with(b"READY=1").then_some(())
     };
     eventually("the node notifies the service manager", is_started).await;
@@ -33,6 +40,15 @@ async fn start_unit(flags: &[&str]) -> Process {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_manager_is_notified_once_the_node_is_ready() {
     let process = start_unit(&[]).await;
+    assert_eq!(Client::new(process.http).get("/readyz").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_manager_is_notified_at_an_abstract_socket() {
+    let name = format!("quorate-test/{:016x}", quorate_runtime::random::bits64());
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+
+    let process = start_notifying(&socket, format!("@{name}").as_ref(), &[]).await;
     assert_eq!(Client::new(process.http).get("/readyz").await.status, 200);
 }
 
