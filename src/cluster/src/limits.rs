@@ -368,7 +368,7 @@ pub const BACKUP_ERROR_CHARS_MAX: usize = 500;
 /// How long an object store may take to respond, or to send more of an object.
 pub const S3_READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Maximum duration of one request to an object store. A restore reads a whole backup with one request.
+/// Maximum duration of one request to an object store. A restore may read a whole backup with one request.
 pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 
 /// Under write load, a backup pauses for this multiple of the time that it worked.

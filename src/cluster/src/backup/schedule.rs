@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Backups;
 use crate::backup_repository::{
-    BackupResult, BackupStorage, BackupStorageError, SavedBackup, check_schedule, expired, save,
+    BackupResult, BackupStorage, BackupStorageError, SavedBackup, check_schedule, expired, possible_bases,
+    save,
 };
 use crate::changes::Changes;
 use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_ERROR_CHARS_MAX};
@@ -106,12 +107,20 @@ impl Backups {
         };
         let destination = BackupStorage::new(&schedule.location)?;
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
-        let all = destination.list().await?;
-        // Newest first, so that an interruption leaves no incremental backup without its full backup.
+
+        let (all, damaged) = destination.list_with_damaged().await?;
+        // If not even the new backup is readable, nothing would ever expire, and nobody would notice.
+        if let ([], [.., file]) = (&all[..], &damaged[..]) {
+            return Err(BackupStorageError::Damaged { name: file.name.clone(), reason: file.reason.clone() });
+        }
+
         let mut old = expired(&all, &cluster_id, schedule)
             .map_err(|error| BackupStorageError::Storage(error.to_string()))?;
-        old.reverse();
-        for backup in old {
+        let bases = possible_bases(&all, &cluster_id, &damaged);
+        old.retain(|backup| !bases.contains(backup));
+
+        // Newest first, so that an interruption leaves no incremental backup without its full backup.
+        for backup in old.into_iter().rev() {
             destination.remove(&backup.name).await?;
         }
         Ok(())

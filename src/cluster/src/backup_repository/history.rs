@@ -11,7 +11,8 @@ use quorate_node::limits::{BACKUP_AHEAD_MS_MAX, BACKUP_OVERDUE_INTERVALS, CLOCK_
 use quorate_node::metadata::backup_schedule::BackupSchedule;
 use quorate_primitives::time::{GroupTime, UnixTime};
 
-use super::{BackupHead, StoredBackup};
+use super::storage::INCREMENTAL;
+use super::{BackupHead, DamagedBackup, StoredBackup};
 
 /// Two backups of a cluster whose versions contradict the meta group's time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -157,6 +158,21 @@ pub fn expired<'a>(
     }
 
     Ok(own().filter(|backup| !needed.contains(backup.head.full_id())).collect())
+}
+
+/// Returns the backups of a cluster on which the `damaged` files may be based. Those files may become
+/// readable again, so their bases must be kept. Without a header, only the time in the name is known.
+pub fn possible_bases<'a>(
+    backups: &'a [StoredBackup],
+    cluster_id: &str,
+    damaged: &[DamagedBackup],
+) -> Vec<&'a StoredBackup> {
+    let full_before = |file: &DamagedBackup| {
+        backups.iter().rfind(|StoredBackup { name, head, .. }| {
+            head.cluster_id == cluster_id && head.based_on.is_none() && *name < file.name
+        })
+    };
+    damaged.iter().filter(|file| file.name.contains(INCREMENTAL)).filter_map(full_before).collect()
 }
 
 #[cfg(test)]

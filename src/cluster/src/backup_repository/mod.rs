@@ -22,7 +22,7 @@ use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{GroupTime, UnixTime};
 use serde::{Deserialize, Serialize};
 
-pub use history::{UnknownOrder, check_order, expired, has_doubtful_time};
+pub use history::{UnknownOrder, check_order, expired, has_doubtful_time, possible_bases};
 pub use reader::{BackupKeys, OpenBackup};
 pub(crate) use storage::check_schedule;
 pub use storage::{BackupStorage, DamagedBackup, StoredBackup};

@@ -172,8 +172,9 @@ impl BackupKeys {
             None => None,
             Some(id) => {
                 let base = all.iter().find(|backup| backup.head.id == *id);
-                let base =
-                    base.ok_or_else(|| missing(format!("the backup {id} that it is based on is missing")))?;
+                let base = base.ok_or_else(|| {
+                    missing(format!("the backup {id} that it is based on is missing or unreadable"))
+                })?;
                 bytes_total += base.bytes;
                 let file = OpenBackup::new(storage, &base.name).await?;
                 Some(BaseBackup { file, page: Vec::new(), has_ended: false, unchanged: Unchanged::default() })

@@ -1,11 +1,13 @@
 //! Backup storage in an S3 or S3-compatible bucket.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{ClientConfigKey, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::{BackupResult, BackupStorageError};
 use crate::limits::{S3_READ_TIMEOUT, S3_REQUEST_TIMEOUT};
@@ -23,7 +25,18 @@ pub struct Bucket {
 pub(super) struct BucketWriter(WriteMultipart);
 
 /// A backup that is being read.
-pub(super) struct BucketReader(BoxStream<'static, object_store::Result<Bytes>>);
+///
+/// `object_store` resumes a response only ten times, and only in the first three minutes of its request. A
+/// restore takes longer, so this reader then requests the remaining range.
+pub(super) struct BucketReader {
+    store: AmazonS3,
+    object: ObjectMeta,
+    body: BoxStream<'static, object_store::Result<Bytes>>,
+    /// The bytes of the object that have not been read yet.
+    unread: Range<u64>,
+    /// The offset at which `body` began.
+    requested_from: u64,
+}
 
 impl From<object_store::Error> for BackupStorageError {
     fn from(error: object_store::Error) -> Self {
@@ -63,7 +76,14 @@ impl Bucket {
     }
 
     pub(super) async fn open(&self, name: &str) -> BackupResult<BucketReader> {
-        Ok(BucketReader(self.store.get(&self.path.clone().join(name)).await?.into_stream()))
+        let response = self.store.get(&self.path.clone().join(name)).await?;
+        Ok(BucketReader {
+            store: self.store.clone(),
+            object: response.meta.clone(),
+            unread: response.range.clone(),
+            requested_from: 0,
+            body: response.into_stream(),
+        })
     }
 
     pub(super) async fn create(&self, name: &str) -> BackupResult<BucketWriter> {
@@ -74,7 +94,28 @@ impl Bucket {
 
 impl BucketReader {
     pub(super) async fn next(&mut self) -> BackupResult<Option<Bytes>> {
-        Ok(self.0.next().await.transpose()?)
+        while !self.unread.is_empty() {
+            match self.body.next().await {
+                Some(Ok(chunk)) => {
+                    self.unread.start += chunk.len() as u64;
+                    return Ok(Some(chunk));
+                }
+                // A request that has delivered nothing, in spite of its own retries, is the last.
+                Some(Err(error)) if self.unread.start == self.requested_from => return Err(error.into()),
+                Some(Err(_)) => self.resume().await?,
+                None => break,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Requests the unread bytes. Fails if the object has been replaced.
+    async fn resume(&mut self) -> BackupResult<()> {
+        let options =
+            GetOptions::new().with_range(Some(self.unread.clone())).with_if_match(self.object.e_tag.clone());
+        self.body = self.store.get_opts(&self.object.location, options).await?.into_stream();
+        self.requested_from = self.unread.start;
+        Ok(())
     }
 }
 

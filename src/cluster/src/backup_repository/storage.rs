@@ -16,6 +16,8 @@ use super::{BackupHead, BackupResult, BackupStorageError, history, local};
 use super::s3::{Bucket, BucketReader, BucketWriter};
 
 const EXTENSION: &str = ".quorate";
+/// The part of a file name that marks an incremental backup.
+pub(super) const INCREMENTAL: &str = "incremental";
 const BUCKET: &str = "s3://";
 
 /// A location in which backups are stored.
@@ -39,12 +41,12 @@ pub struct StoredBackup {
     pub head: BackupHead,
 }
 
-/// A file that has the extension of a backup, but no valid header.
+/// A file that has the extension of a backup, but whose header is invalid or cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedBackup {
     /// The file name.
     pub name: String,
-    /// What is wrong with the header.
+    /// What is wrong with the header, or why it cannot be read.
     pub reason: String,
 }
 
@@ -59,7 +61,7 @@ pub(super) enum StorageWriter {
 pub(super) enum StorageReader {
     Dir(DirReader),
     #[cfg(feature = "s3")]
-    Bucket(BucketReader),
+    Bucket(Box<BucketReader>),
 }
 
 /// Whether `address` starts like a URL, also an incomplete one such as `s3:bucket`.
@@ -111,16 +113,16 @@ impl BackupStorage {
     pub async fn list(&self) -> BackupResult<Vec<StoredBackup>> {
         let (backups, damaged) = self.list_with_damaged().await?;
         for DamagedBackup { name, reason } in damaged {
-            tracing::warn!(name, reason, "skipping a file that is not a valid backup");
+            tracing::warn!(name, reason, "skipping a backup that cannot be read");
         }
         Ok(backups)
     }
 
-    /// Returns all backups, oldest first, and the files with a damaged header, sorted by name. Unfinished
-    /// backups and files with another extension are skipped.
+    /// Returns all backups, oldest first, and the files without a readable header, sorted by name.
+    /// Unfinished backups and files with another extension are skipped.
     ///
     /// # Errors
-    /// If the storage cannot be read.
+    /// If the files cannot be listed.
     pub async fn list_with_damaged(&self) -> BackupResult<(Vec<StoredBackup>, Vec<DamagedBackup>)> {
         let files = self.files().await?;
         let mut backups = Vec::new();
@@ -131,7 +133,8 @@ impl BackupStorage {
                 Err(BackupStorageError::Damaged { name, reason }) => {
                     damaged.push(DamagedBackup { name, reason })
                 }
-                Err(error) => return Err(error),
+                // The cause may concern only this file, such as its permissions or an archive storage class.
+                Err(error) => damaged.push(DamagedBackup { name, reason: error.to_string() }),
             }
         }
         history::sort(&mut backups);
@@ -195,7 +198,7 @@ impl BackupStorage {
         Ok(match self {
             Self::Dir(path) => StorageReader::Dir(DirReader::open(path, name).await?),
             #[cfg(feature = "s3")]
-            Self::Bucket(bucket) => StorageReader::Bucket(bucket.open(name).await?),
+            Self::Bucket(bucket) => StorageReader::Bucket(Box::new(bucket.open(name).await?)),
         })
     }
 
@@ -222,7 +225,7 @@ fn name_of(head: &BackupHead) -> String {
     let month = u8::from(time.month());
     let day = time.day();
     let (hour, minute, second) = time.to_hms();
-    let kind = if head.based_on.is_some() { "incremental" } else { "full" };
+    let kind = if head.based_on.is_some() { INCREMENTAL } else { "full" };
     let id = head.id.get(..4).unwrap_or_default();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z-{kind}-{id}{EXTENSION}")
 }

@@ -344,6 +344,12 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     };
 
     let mut table = Table::new(&["NAME", "SIZE", "CLUSTER", "NEEDS"]);
+    let mut rows = Vec::new();
+    // The unreadable files come first, so that the last row is the newest usable backup.
+    for DamagedBackup { name, reason } in &damaged {
+        table.row(vec![name.clone(), String::new(), "(unreadable)".to_owned(), String::new()]);
+        rows.push(json!({ "name": name, "error": reason }));
+    }
     for backup in &backups {
         let base = backup.head.based_on.as_ref().map_or("-".to_owned(), |id| {
             let base = backups.iter().find(|other| other.head.id == *id);
@@ -355,8 +361,9 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
             backup.head.cluster_id.clone(),
             base,
         ]);
+        rows.push(row(backup));
     }
-    Ok(session.output.result(&table.render(), &backups.iter().map(row).collect())?)
+    Ok(session.output.result(&table.render(), &json!(rows))?)
 }
 
 struct OpenBackup {
