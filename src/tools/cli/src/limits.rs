@@ -30,6 +30,24 @@ pub const MIRROR_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mirror to Redis checks whether it has caught up.
 pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The largest batch of Kafka records, in bytes. A broker accepts about twice as much by default.
+pub const KAFKA_BATCH_BYTES_MAX: usize = 512 << 10;
+/// The largest record that is sent to Kafka, in bytes. By default, a broker closes the connection at 100 MiB.
+pub const KAFKA_RECORD_BYTES_MAX: usize = 96 << 20;
+/// How long a Kafka broker may take to accept a connection and describe its topics.
+pub const KAFKA_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a mirror retries to reach Kafka at its start.
+pub const KAFKA_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long Kafka may take to acknowledge a write. A broker itself waits up to 30 s for its replicas.
+pub const KAFKA_WRITE_TIMEOUT: Duration = Duration::from_secs(35);
+/// A write to Kafka gets the time to transfer its bytes at this rate, beyond [`KAFKA_WRITE_TIMEOUT`].
+pub const KAFKA_WRITE_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// How long the Kafka client retries without a warning, as after a broker has closed an idle connection.
+pub const KAFKA_QUIET_RETRIES: Duration = Duration::from_secs(2);
+/// The first pause after a failed request to Kafka. Each further one is twice as long.
+pub const KAFKA_RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The longest pause after a failed request to Kafka.
+pub const KAFKA_RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The default of `--memory-max` is the container's memory limit divided by this number, and at most the
 /// machine's memory divided by it. The rest is for snapshots, client buffers and the allocator.
 pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;

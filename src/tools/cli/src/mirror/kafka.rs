@@ -5,40 +5,35 @@
 //! that no longer exist. After a flush, an invalidation or a gap in the change feed, the mirror
 //! writes all existing keys again, and writes no tombstones for the keys that are gone.
 //!
-//! Delivery is at least once: records are written again if the mirror crashes before saving its cursor. The
-//! last record of each key is still correct, because a single task both scans the keys and receives the
-//! changes, so an old value is never written after a newer one.
+//! Delivery is at least once: records are written again after a failed request, or if the mirror crashes
+//! before saving its cursor. A single task both scans the keys and receives the changes, so the mirror never
+//! ends with an old value after a newer one.
 
-use std::collections::BTreeMap;
+mod topic;
+
 use std::time::Duration;
 
 use hyper::Method;
 use quorate_cli_io::api_client::read_failed;
-use quorate_cli_io::error::{Exit, Failure};
-use quorate_cli_io::output::warn;
+use quorate_cli_io::error::Failure;
 use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
 use quorate_runtime::clock;
 use rskafka::chrono::DateTime;
-use rskafka::client::error::{Error as KafkaError, ProtocolError};
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::client::{Client as Kafka, ClientBuilder};
 use rskafka::record::Record;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
-use crate::redis_commands::shown_key;
+use self::topic::{Topic, warn_without_value};
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor, which is its position in the
 /// change feed.
 const CURSORS: &str = "mirrors";
+/// What separates the saved cursor from the number of partitions that the topic had.
+const PARTITIONS: &str = " partitions=";
 /// The most change events that are collected for one write to Kafka.
 const BATCH_EVENTS_MAX: usize = 1000;
-/// The largest batch of records, in bytes. A broker accepts about twice as much by default.
-const BATCH_BYTES_MAX: usize = 512 << 10;
-/// The largest record that is sent, in bytes. By default, a broker closes the connection at 100 MiB.
-const RECORD_BYTES_MAX: usize = 96 << 20;
 /// The number of keys in one page of a full copy.
 const PAGE_KEYS: usize = 500;
 /// How long a full copy waits for changes before it writes its next page.
@@ -52,7 +47,7 @@ pub(super) struct KafkaMirror {
     from: Client,
     prefix: String,
     cursor_key: String,
-    partitions: Vec<PartitionClient>,
+    topic: Topic,
 }
 
 /// The fields of a change event or an entry that are needed to build a Kafka record.
@@ -79,29 +74,21 @@ impl KafkaMirror {
         let (brokers, topic) =
             named.ok_or_else(|| Failure::usage("Invalid Kafka URL", "expected kafka://HOST:PORT/TOPIC"))?;
         let brokers = brokers.split(',').map(str::to_owned).collect();
-        let kafka = ClientBuilder::new(brokers).build().await.map_err(kafka_failure)?;
-        let partitions = partitions(&kafka, topic).await.map_err(kafka_failure)?;
-        if partitions.is_empty() {
-            return Err(Failure::new(
-                Exit::NotFound,
-                "No such topic",
-                format!("`{topic}` has no partitions"),
-            ));
-        }
 
         // All mirrors of a cluster save their cursors in one namespace, so the key names everything that
         // selects a mirror's records.
         let cursor_key = format!("{}/{to}/{prefix}", from.namespace_name());
-        let prefix = prefix.to_owned();
-        Ok(Self { from, prefix, cursor_key, partitions })
+        let remedy = format!(
+            "mirror to a new topic. Or empty this one, and request a full copy with: \
+             quorate del -n {CURSORS} '{cursor_key}'"
+        );
+        let topic = Topic::open(brokers, topic, remedy).await?;
+        Ok(Self { from, prefix: prefix.to_owned(), cursor_key, topic })
     }
 
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
-    pub(super) async fn run(&self) -> Result<(), Failure> {
-        self.from.create_namespace(CURSORS).await.map_err(read_failed)?;
-        let saved = self.from.namespace(CURSORS);
-        let after = saved.get(&self.cursor_key).await.map_err(read_failed)?;
-        let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
+    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+        let after = self.load_cursor().await?;
 
         // The scan cursor of the full copy's next page: empty for the first page, and `None` once the copy
         // is complete.
@@ -123,13 +110,36 @@ impl KafkaMirror {
                 && let Some(cursor) = changes.cursor()
             {
                 saved_at = Instant::now();
-                saved.put(&self.cursor_key, cursor).await.map_err(read_failed)?;
+                self.save_cursor(cursor).await?;
             }
         }
     }
 
+    /// Returns the saved cursor. Fails if the topic had another number of partitions in the last run.
+    async fn load_cursor(&self) -> Result<Option<String>, Failure> {
+        self.from.create_namespace(CURSORS).await.map_err(read_failed)?;
+        let entry = self.from.namespace(CURSORS).get(&self.cursor_key).await.map_err(read_failed)?;
+        let saved = entry.as_ref().and_then(|entry| entry.value.text()).unwrap_or_default();
+
+        let cursor = if let Some((cursor, count)) = saved.rsplit_once(PARTITIONS) {
+            self.topic.check_partitions_were(count.parse().map_err(Failure::invalid_response)?)?;
+            cursor
+        } else {
+            // The number is saved before the first record, because an interrupted copy depends on it too.
+            self.save_cursor(saved).await?;
+            saved
+        };
+        Ok((!cursor.is_empty()).then(|| cursor.to_owned()))
+    }
+
+    async fn save_cursor(&self, cursor: &str) -> Result<(), Failure> {
+        let saved = format!("{cursor}{PARTITIONS}{}", self.topic.partition_count());
+        self.from.namespace(CURSORS).put(&self.cursor_key, saved.as_str()).await.map_err(read_failed)?;
+        Ok(())
+    }
+
     /// Writes the next batch of changes. Returns whether a full copy is needed.
-    async fn write_changes(&self, changes: &mut ChangeStream, is_copying: bool) -> Result<bool, Failure> {
+    async fn write_changes(&mut self, changes: &mut ChangeStream, is_copying: bool) -> Result<bool, Failure> {
         let next = match is_copying {
             true => match timeout(BETWEEN_PAGES, changes.receive()).await {
                 Ok(next) => next,
@@ -152,12 +162,12 @@ impl KafkaMirror {
             }
             next = if records.len() < BATCH_EVENTS_MAX { changes.try_receive() } else { None };
         }
-        self.write(records).await?;
+        self.topic.write(records).await?;
         Ok(needs_full_copy)
     }
 
     /// Writes one page of the full copy to Kafka. Returns the cursor of the next page.
-    async fn write_page(&self, cursor: &str) -> Result<Option<String>, Failure> {
+    async fn write_page(&mut self, cursor: &str) -> Result<Option<String>, Failure> {
         let namespace = encode(self.from.namespace_name().as_bytes());
         let prefix = encode(self.prefix.as_bytes());
         let cursor =
@@ -167,84 +177,9 @@ impl KafkaMirror {
         let page: EntriesPage = response.and_then(|response| response.parse()).map_err(read_failed)?;
         let records =
             page.entries.iter().map(|entry| record("put", entry.get())).collect::<Result<_, _>>()?;
-        self.write(records).await?;
+        self.topic.write(records).await?;
         Ok(page.cursor)
     }
-
-    /// Writes records, partitioned by key. Returns once all in-sync replicas have them.
-    async fn write(&self, records: Vec<Record>) -> Result<(), Failure> {
-        let mut by_partition: BTreeMap<usize, Vec<Record>> = BTreeMap::new();
-        for record in records {
-            let hash = crc32fast::hash(record.key.as_deref().unwrap_or_default()) as usize;
-            by_partition.entry(hash % self.partitions.len()).or_default().push(record);
-        }
-        let writes = by_partition
-            .into_iter()
-            .map(|(partition, records)| produce(&self.partitions[partition], records));
-        futures_util::future::try_join_all(writes).await.map_err(kafka_failure)?;
-        Ok(())
-    }
-}
-
-/// Writes records in order, in batches that a broker accepts by default.
-async fn produce(partition: &PartitionClient, records: Vec<Record>) -> rskafka::client::error::Result<()> {
-    let mut batch = Vec::new();
-    let mut batch_bytes = 0;
-    for record in records {
-        let bytes = record.approximate_size();
-        if batch_bytes + bytes > BATCH_BYTES_MAX && !batch.is_empty() {
-            partition.produce(std::mem::take(&mut batch), Compression::NoCompression).await?;
-            batch_bytes = 0;
-        }
-        if bytes > BATCH_BYTES_MAX {
-            produce_large(partition, record).await?;
-        } else {
-            batch_bytes += bytes;
-            batch.push(record);
-        }
-    }
-    if !batch.is_empty() {
-        partition.produce(batch, Compression::NoCompression).await?;
-    }
-    Ok(())
-}
-
-/// Writes a large record. If it exceeds the topic's limit, writes only a reference to its value.
-async fn produce_large(partition: &PartitionClient, record: Record) -> rskafka::client::error::Result<()> {
-    let key = record.key.clone();
-    let headers = record.headers.clone();
-    let value = Some(br#"{"large":true}"#.to_vec());
-    let reference = Record { key, value, headers, timestamp: record.timestamp };
-    let bytes = record.approximate_size();
-    if bytes <= RECORD_BYTES_MAX {
-        match partition.produce(vec![record], Compression::NoCompression).await {
-            Err(KafkaError::ServerError {
-                protocol_error: ProtocolError::MessageTooLarge | ProtocolError::RecordListTooLarge,
-                ..
-            }) => {}
-            result => return result.map(drop),
-        }
-    }
-    warn_without_value(
-        &reference,
-        &format!("its {bytes} bytes exceed the topic's max.message.bytes, or {RECORD_BYTES_MAX}"),
-    );
-    partition.produce(vec![reference], Compression::NoCompression).await.map(drop)
-}
-
-fn warn_without_value(record: &Record, reason: &str) {
-    let shown = shown_key(record.key.as_deref().unwrap_or_default());
-    warn(&format!("Key \"{shown}\" is written without its value: {reason}"));
-}
-
-async fn partitions(kafka: &Kafka, topic: &str) -> rskafka::client::error::Result<Vec<PartitionClient>> {
-    let topics = kafka.list_topics().await?;
-    let numbers = topics.into_iter().filter(|known| known.name == topic).flat_map(|topic| topic.partitions);
-    let mut partitions = Vec::new();
-    for number in numbers {
-        partitions.push(kafka.partition_client(topic, number, UnknownTopicHandling::Retry).await?);
-    }
-    Ok(partitions)
 }
 
 fn record(event: &str, data: &str) -> Result<Record, Failure> {
@@ -257,10 +192,6 @@ fn record(event: &str, data: &str) -> Result<Record, Failure> {
         headers: headers.map(|(name, value)| (name.to_owned(), value.into_bytes())).into(),
         timestamp: DateTime::from_timestamp_millis(clock::wall_ms().as_ms() as i64).unwrap_or_default(),
     })
-}
-
-fn kafka_failure(error: rskafka::client::error::Error) -> Failure {
-    Failure::unavailable("Kafka request failed", error.to_string())
 }
 
 #[cfg(test)]
