@@ -12,7 +12,8 @@ use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::time::UnixTime;
 
 use super::strings::{OversizedPrefix, OversizedString, SkipError, Skipped, number, skip_string, string};
-use super::{DecodeBudget, RdbValue, VALKEY_VERSION, VERSION_MAX, skip_value, unsupported, update_checksum};
+use super::unsupported::{self, HashTemplates, UnsupportedType};
+use super::{DecodeBudget, RdbValue, VALKEY_VERSIONS, VERSION_MAX, skip_value, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -56,7 +57,7 @@ pub enum RdbItem {
         database: u32,
         /// The name of the unsupported key.
         key: Bytes,
-        /// The name of its type, as `TYPE` reports it.
+        /// The name of its type.
         type_name: String,
     },
     /// The source code of a function library.
@@ -72,8 +73,11 @@ pub enum RdbItem {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RdbFileError {
     /// The input is not an RDB file, or comes from a newer version.
-    #[error("not a Redis RDB file, or it was written by a version newer than Redis 8.8 or Valkey 9.1")]
+    #[error("not a Redis RDB file, or it was written by a version newer than Redis 8.10 or Valkey 9.2")]
     Magic,
+    /// Valkey has compressed the file as a whole.
+    #[error("the RDB file is compressed with LZ4 or Zstandard; save it again with `rdbcompression yes`")]
+    Compressed,
     /// The file is malformed.
     #[error("the RDB file is corrupt near byte {offset}: {reason}")]
     Corrupt {
@@ -88,10 +92,15 @@ pub enum RdbFileError {
     /// Valkey was receiving slots, so the file has partial copies of keys that belong to another server.
     #[error("the RDB file was saved during a slot migration; try again when the migration has finished")]
     SlotImport,
+    /// A replica of Valkey has stored the file as it received it, with commands between the keys.
+    #[error("the RDB file contains the commands of a forkless synchronisation; save it again with BGSAVE")]
+    InlineCommand,
 }
 
 /// The length of the file's header: `REDIS` and a version of four digits, or `VALKEY` and one of three.
 const MAGIC_BYTES: usize = 9;
+/// Begins a file that Valkey has compressed as a whole.
+const COMPRESSED_MAGIC: &[u8] = b"VCS";
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u16 = 5;
 /// The encoding of the empty string.
@@ -99,6 +108,10 @@ const EMPTY_STRING: u8 = 0;
 
 /// The opcodes that introduce items other than keys.
 pub(super) mod opcode {
+    /// The field names that several hashes share. Only Redis uses the opcode in this way.
+    pub(super) const HASH_TEMPLATE: u8 = 0xf2;
+    /// A command that ran while the file was written. Only Valkey uses the opcode in this way.
+    pub(super) const INLINE_COMMAND: u8 = 0xf2;
     /// Data that modules have attached to the next key. Only Redis uses the opcode in this way.
     pub(crate) const KEY_METADATA: u8 = 0xf3;
     /// The state of a slot import. Only Valkey uses the opcode in this way.
@@ -133,6 +146,7 @@ pub struct RdbReader {
     version: u16,
     is_valkey: bool,
     database: u32,
+    templates: HashTemplates,
     /// The checksum of the bytes that have been decoded or discarded.
     checksum: u64,
     /// The bytes at the front of `rest` that `checksum` and `offset` must not count again, because they end
@@ -252,6 +266,9 @@ impl RdbReader {
                 Err(SkipError::Decode(DecodeError::Invalid(SLOT_IMPORT))) => {
                     return Err(RdbFileError::SlotImport);
                 }
+                Err(SkipError::Decode(DecodeError::Invalid(INLINE_COMMAND))) => {
+                    return Err(RdbFileError::InlineCommand);
+                }
                 Err(SkipError::Decode(reason)) => {
                     return Err(RdbFileError::Corrupt { offset: self.offset, reason });
                 }
@@ -268,11 +285,15 @@ impl RdbReader {
             Ok(magic) => magic,
             Err(short) => return Ok(Err(short)),
         };
+        if magic.starts_with(COMPRESSED_MAGIC) {
+            return Err(RdbFileError::Compressed);
+        }
+
         let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
         let redis = magic.strip_prefix(b"REDIS");
         let valkey = magic.strip_prefix(b"VALKEY");
         let redis = redis.and_then(number).filter(|version| (1..=VERSION_MAX).contains(version));
-        let valkey = valkey.and_then(number).filter(|version| *version == VALKEY_VERSION);
+        let valkey = valkey.and_then(number).filter(|version| VALKEY_VERSIONS.contains(version));
         self.version = redis.or(valkey).ok_or(RdbFileError::Magic)?;
         self.is_valkey = valkey.is_some();
         Ok(Ok(None))
@@ -304,6 +325,10 @@ impl RdbReader {
                     unsupported::skip_key_metadata(input)?;
                     continue;
                 }
+                opcode::INLINE_COMMAND if self.is_valkey => {
+                    return Err(DecodeError::Invalid(INLINE_COMMAND).into());
+                }
+                opcode::HASH_TEMPLATE => return self.templates.read(input).map(|()| None),
                 opcode::SELECT_DB => {
                     let database = number(input)?.try_into();
                     self.database = database.map_err(|_| DecodeError::Invalid("database"))?;
@@ -328,7 +353,9 @@ impl RdbReader {
 
             let key = name_or_code(input)?;
             let database = self.database;
-            if let Some(type_name) = unsupported::skip_value(value_type, input)? {
+            if let Some(unsupported) = UnsupportedType::of(value_type, self.version) {
+                let type_name = unsupported.name(input)?;
+                unsupported.skip(input, &self.templates)?;
                 return Ok(Some(RdbItem::Unsupported { database, key, type_name }));
             }
 
@@ -375,3 +402,4 @@ fn name_or_code(input: &mut Decoder) -> Skipped<Bytes> {
 /// The reasons in `DecodeError::Invalid` that `next_item` converts into errors of their own.
 const CHECKSUM: &str = "checksum";
 const SLOT_IMPORT: &str = "slot import";
+const INLINE_COMMAND: &str = "inline command";

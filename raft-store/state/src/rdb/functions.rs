@@ -34,7 +34,7 @@ pub fn load_libraries(dump: &Bytes, count_max: usize, bytes_max: usize) -> Resul
     if dump.len() > bytes_max {
         return Err(DecodeError::TooLarge(bytes_max).into());
     }
-    let mut input = verify_footer(dump)?;
+    let (_, mut input) = verify_footer(dump)?;
     let budget = &mut DecodeBudget::new(input.remaining(), RESTORE_EXPANSION_MAX);
     let mut libraries = Vec::new();
     let mut bytes = 0;

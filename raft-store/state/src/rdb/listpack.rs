@@ -105,8 +105,12 @@ fn listpack_element(input: &mut Decoder) -> NextElement {
 
     // Skip the element's trailing length, which takes 1 to 5 bytes. Redis uses it to iterate backwards.
     let len = before - input.remaining();
-    let bytes_of_len = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|limit| len >= **limit).count();
-    input.take(1 + bytes_of_len)?;
+    let limits = [128, 16_383, 2_097_151, 268_435_455];
+    let more_bytes = limits.iter().filter(|limit| len >= **limit).count();
+
+    // A length that equals one of the upper limits has a leading zero, which Redis 8.8.0 to 8.10.2 omit.
+    let omits_zero = input.u8()? == 0x7f && limits[1..].contains(&len);
+    input.take(more_bytes - usize::from(omits_zero))?;
     Ok(Some(element))
 }
 

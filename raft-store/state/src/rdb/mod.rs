@@ -1,6 +1,6 @@
 //! The Redis RDB serialisation format, used by `DUMP`, `RESTORE` and RDB files.
 //!
-//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`]
+//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.10 and Valkey 7.2 to 9.2. [`RdbValue::dump`]
 //! writes the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
 //! Redis 7.4 for hashes with field expiry times). [`RdbWriter`] writes files with the same encodings.
 
@@ -15,12 +15,15 @@ mod strings;
 mod unsupported;
 mod writer;
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::time::UnixTime;
 use strings::{SkipError, put_length, put_string, string};
 use thiserror::Error;
+use unsupported::UnsupportedType;
 
 use crate::collection::Collection;
 
@@ -52,9 +55,12 @@ pub enum DumpError {
     Value(#[from] DecodeError),
 }
 
-/// The newest supported RDB version, that of Redis 8.8.
-const VERSION_MAX: u16 = 14;
-/// The RDB version of Valkey 9, whose type codes from 22 on and opcodes below 244 differ from Redis's.
+/// The newest supported RDB version of Redis, that of 8.10.
+const VERSION_MAX: u16 = 15;
+/// The RDB versions of Valkey 9.0 to 9.2, whose type codes from 22 on and opcodes below 244 differ from
+/// Redis's.
+const VALKEY_VERSIONS: RangeInclusive<u16> = VALKEY_VERSION..=81;
+/// The RDB version used for writing in Valkey's dialect. It is that of Valkey 9.0.
 const VALKEY_VERSION: u16 = 80;
 /// The RDB version used for writing a value that needs no newer one. It is that of Redis 5.
 const VERSION: u16 = 9;
@@ -91,7 +97,6 @@ mod value_type {
     pub(super) const STREAM_4: u8 = 26;
     /// Adds the pending entries that `XNACK` has released (Redis 8.8).
     pub(super) const STREAM_5: u8 = 27;
-    pub(super) const ARRAY: u8 = 28;
 
     /// Returns whether the code is one of the stream types. Each later stream type has a higher code, and
     /// adds to the layout of the previous one, so the codes can be compared.
@@ -252,29 +257,29 @@ struct OpenPayload {
 }
 
 fn open_payload(dump: &Bytes) -> Result<OpenPayload, DumpError> {
-    let mut input = verify_footer(dump)?;
-    let is_valkey = dump[input.remaining()..].starts_with(&VALKEY_VERSION.to_le_bytes());
+    let (version, mut input) = verify_footer(dump)?;
+    let is_valkey = VALKEY_VERSIONS.contains(&version);
     let mut value_type = input.u8()?;
     if value_type == file::opcode::KEY_METADATA && !is_valkey {
         unsupported::skip_key_metadata(&mut input).map_err(SkipError::into_decode_error)?;
         value_type = input.u8()?;
     }
-    match unsupported::skip_value(value_type, &mut input).map_err(SkipError::into_decode_error)? {
-        Some(type_name) => Err(DumpError::Unsupported(type_name)),
+    match UnsupportedType::of(value_type, version) {
+        Some(unsupported) => Err(DumpError::Unsupported(unsupported.name(&input)?)),
         None => Ok(OpenPayload { value_type, is_valkey, input }),
     }
 }
 
-/// Verifies the version and checksum of a payload, and returns a decoder for its value.
-fn verify_footer(dump: &Bytes) -> Result<Decoder, DumpError> {
+/// Verifies the version and checksum of a payload, and returns the version and a decoder for the value.
+fn verify_footer(dump: &Bytes) -> Result<(u16, Decoder), DumpError> {
     let value = dump.len().checked_sub(FOOTER_BYTES).ok_or(DumpError::VersionOrChecksum)?;
     let mut footer = Decoder::new(dump.slice(value..));
     let version = u16::from_le_bytes([footer.u8()?, footer.u8()?]);
-    let is_known = version <= VERSION_MAX || version == VALKEY_VERSION;
+    let is_known = version <= VERSION_MAX || VALKEY_VERSIONS.contains(&version);
     if !is_known || footer.u64()? != checksum(&dump[..value + size_of::<u16>()]) {
         return Err(DumpError::VersionOrChecksum);
     }
-    Ok(Decoder::new(dump.slice(..value)))
+    Ok((version, Decoder::new(dump.slice(..value))))
 }
 
 fn put_all<'a>(out: &mut Vec<u8>, count: usize, strings: impl Iterator<Item = &'a [u8]>) {

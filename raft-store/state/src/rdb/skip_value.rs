@@ -124,11 +124,11 @@ pub(super) fn stream_producers(input: &mut Decoder) -> Skipped {
     numbers(input, 2)
 }
 
-fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {
+pub(super) fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {
     (0..count(input)?).try_for_each(|_| item(input))
 }
 
-fn pair(input: &mut Decoder) -> Skipped {
+pub(super) fn pair(input: &mut Decoder) -> Skipped {
     skip_string(input)?;
     skip_string(input)
 }

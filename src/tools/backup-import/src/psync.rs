@@ -32,7 +32,7 @@ const END_MARK_BYTES: usize = 40;
 const VALUE_BYTES_MAX: usize = 512 << 20;
 /// The newest Valkey whose RDB format the import reads. A replica that announces no version gets
 /// RDB version 11, and its synchronisation fails if a hash has fields with expiry times.
-const VALKEY_VERSION: &str = "9.1.0";
+const VALKEY_VERSION: &str = "9.2.0";
 
 /// A position in a Redis replication stream.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

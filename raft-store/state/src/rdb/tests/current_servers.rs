@@ -11,7 +11,7 @@ const VALKEY: &[u8] = include_bytes!("../../../../../cluster-tests/data/rdb/valk
 const EXPIRY_TIME_MS: u64 = 4_102_444_800_000;
 
 /// Reads a file in small chunks, so that items end in the middle.
-fn items(file: &[u8]) -> Result<Vec<RdbItem>, RdbFileError> {
+pub(super) fn items(file: &[u8]) -> Result<Vec<RdbItem>, RdbFileError> {
     let mut reader = RdbReader::default();
     let mut items = Vec::new();
     for chunk in file.chunks(7) {
@@ -25,7 +25,7 @@ fn items(file: &[u8]) -> Result<Vec<RdbItem>, RdbFileError> {
     Ok(items)
 }
 
-fn value_of(items: &[RdbItem], name: &str) -> RdbValue {
+pub(super) fn value_of(items: &[RdbItem], name: &str) -> RdbValue {
     let found = items.iter().find_map(|item| match item {
         RdbItem::Key(key) if key.key == name.as_bytes() => Some(key.value.clone()),
         _ => None,
@@ -102,5 +102,6 @@ fn one_opcode_is_key_metadata_in_redis_and_a_slot_import_in_valkey() {
     let file = |magic: &[u8]| items(&[magic, &body[..]].concat());
     assert_eq!(value_of(&file(b"REDIS0014").unwrap(), "k"), RdbValue::String("v".into()));
     assert_eq!(file(b"VALKEY080"), Err(RdbFileError::SlotImport));
-    assert_eq!(file(b"REDIS0015"), Err(RdbFileError::Magic));
+    assert_eq!(value_of(&file(b"REDIS0015").unwrap(), "k"), RdbValue::String("v".into()));
+    assert_eq!(file(b"VALKEY081"), Err(RdbFileError::SlotImport));
 }

@@ -3,6 +3,7 @@
 mod current_servers;
 mod decompression_bombs;
 mod oversized_strings;
+mod versions_15_and_81;
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand, PagedList};

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .with(&[Property::SlowToPlan])
         .docs("2.6.0", "O(N) for N bytes", "Create a key from the output of DUMP.")
         .differs(
-            "Accepts payloads from Redis 2.8 to 8.8 and Valkey up to 9.1. IDLETIME and FREQ are validated but ignored. `Bad \
+            "Accepts payloads from Redis 2.8 to 8.10 and Valkey up to 9.2. IDLETIME and FREQ are validated but ignored. `Bad \
              data format` is followed by the reason.",
         )
         .planned_by(restore),
