@@ -57,6 +57,19 @@ def test_oversized_string_is_skipped(testbed: Testbed, name: str) -> None:
     assert sorted(call(node.resp, "KEYS", "*")) == ["after", "before"]
 
 
+def test_oversized_string_in_utf_16_is_skipped(testbed: Testbed) -> None:
+    node = Cluster(testbed, size=1, groups=1).start().node(1)
+    before, after = (part.decode() for part in SOURCES["line"])
+    with (testbed.directory / "source").open("wb") as file:
+        file.write(f"\ufeff{before}".encode("utf-16-le"))
+        file.seek(2 * OVERSIZED_BYTES, 1)
+        file.write(after.encode("utf-16-le"))
+
+    output = import_in_container(node, testbed.directory / "source")
+    assert "skipped: line 2" in output and str(LIMIT_BYTES) in output, output
+    assert sorted(call(node.resp, "KEYS", "*")) == ["after", "before"]
+
+
 def test_first_start_reports_an_oversized_string(testbed: Testbed) -> None:
     node = Cluster(testbed, size=1, groups=1).node(1)
     node.data.mkdir()

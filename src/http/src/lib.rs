@@ -53,6 +53,7 @@ pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use response::{entry_json, write_exported};
 pub use route::{HttpRoute, RouteAccess};
 pub use value_encoding::json_value;
+pub use write_request::UNKNOWN_FIELD_TTL;
 
 #[cfg(feature = "simulation")]
 pub use self::simulation_client::NodeInProcess;

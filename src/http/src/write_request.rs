@@ -20,6 +20,9 @@ use crate::problem::bad_request;
 use crate::value_encoding::HttpValue;
 use crate::{request_body, ttl};
 
+/// The error for the most common wrong field, in requests and in imports.
+pub const UNKNOWN_FIELD_TTL: &str = "unknown field `ttl`; use `ttl_ms`, which is in milliseconds";
+
 /// All fields of a write request. Fields that accept `null` or arbitrary JSON are kept raw. The others reject
 /// `null`, which is ambiguous: it could mean the default, "none", or an unset variable in the client.
 #[derive(Debug, Default, Deserialize)]
@@ -94,9 +97,7 @@ impl<'a> OperationFields<'a> {
             let known = Self::default().fields().map(|(name, _)| name);
             let names = field_names(text).unwrap_or_default();
             match names.keys().find(|name| !known.contains(&name.as_str())) {
-                Some(name) if name == "ttl" => {
-                    bad_request("unknown field `ttl`; use `ttl_ms`, which is in milliseconds")
-                }
+                Some(name) if name == "ttl" => bad_request(UNKNOWN_FIELD_TTL),
                 Some(name) => {
                     bad_request(format!("unknown field `{name:.40}`; /v1/openapi.json lists the fields"))
                 }

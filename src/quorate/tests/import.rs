@@ -24,7 +24,7 @@ fn valid_lines() -> String {
 }
 
 /// Runs a command that must fail, and returns its exit code and stderr.
-fn failure(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> (i32, String) {
+pub(crate) fn failure(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> (i32, String) {
     let output = run(cluster, arguments, input);
     assert!(!output.status.success(), "{arguments:?}");
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())

@@ -17,6 +17,7 @@ mod capacity;
 mod cutover;
 mod dead_bindings;
 mod earlier_cutover;
+mod file_format;
 pub mod first_start;
 mod functions;
 mod imported_keys;
@@ -56,6 +57,7 @@ use tokio::time::Instant;
 use self::backup::SavedSettings;
 use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
+use self::file_format::FileFormat;
 pub use self::imported_keys::IMPORTS;
 use self::imported_keys::key_id;
 use self::source::{DatabaseMapping, KeySource, SourceSurvey};
@@ -251,7 +253,14 @@ impl Importer<'_> {
                 let detail = format!("{}: {error}", redact_url(&args.source));
                 Failure::new(Exit::NotFound, "The source cannot be opened", detail)
             })?;
-            if file.metadata()?.is_file() {
+            let metadata = file.metadata()?;
+            if metadata.is_dir() {
+                let detail = format!("{}: name a file in it, or restore it as a backup", args.source);
+                return Err(
+                    Failure::usage("Cannot import a directory", detail).hint("quorate backup restore --help")
+                );
+            }
+            if metadata.is_file() {
                 Path::new(&args.source)
             } else {
                 let copy = spool.insert(NamedTempFile::new()?);
@@ -260,25 +269,12 @@ impl Importer<'_> {
             }
         };
 
-        // The first byte identifies the format: `REDIS` or `VALKEY` begins an RDB dump, `Q` a Quorate
-        // backup, and `*` a Redis command.
-        let mut first = Vec::new();
-        File::open(path)?.take(1).read_to_end(&mut first)?;
         let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
-        let source = match first.first() {
-            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping },
-            Some(b'Q') => {
-                return Err(Failure::usage(
-                    "Cannot import a Quorate backup file",
-                    "restore it from its directory or bucket",
-                )
-                .hint("quorate backup restore --help"));
+        let source = match FileFormat::of(path, &args.source)? {
+            FileFormat::Dump => KeySource::Dump { path, mapping: &mapping },
+            FileFormat::Lines => {
+                KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) }
             }
-            Some(b'*') => {
-                return Err(Failure::usage("This file contains Redis commands", "send them with redis-cli")
-                    .hint(format!("redis-cli -p 7270 --pipe < {}", args.source)));
-            }
-            _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
         };
 
         let survey = self.validate(&source, &SavedSettings::new()).await?;

@@ -74,6 +74,9 @@ pub(crate) const FIRST_START_BATCH_COMMANDS: usize = 1000;
 /// The number of bytes that the import at the first start reads from an append-only file at once.
 pub(crate) const FIRST_START_READ_BYTES: u64 = 1 << 20;
 
+/// How much of a file an import reads to recognise its format, in bytes.
+pub(crate) const IMPORT_FORMAT_PROBE_BYTES: u64 = 64 << 10;
+
 /// A longer line of JSON input is measured before it is read into memory, in bytes.
 pub(crate) const IMPORT_UNMEASURED_LINE_BYTES_MAX: u64 = 1 << 20;
 

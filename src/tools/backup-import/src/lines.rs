@@ -2,11 +2,13 @@
 //!
 //! The length of a line says little: a collection may have any size, and escapes make a string up to six
 //! times as long. A long line is therefore measured as it streams past, and read only if it may be valid.
+//! Decoded text cannot seek, so a second reader follows the first to do that.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use quorate_cli_io::progress::Counter;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
@@ -28,49 +30,65 @@ impl From<OversizedLine> for anyhow::Error {
     }
 }
 
-/// The lines of a file. Each includes its line end.
-pub(crate) struct Lines<'a> {
-    file: BufReader<File>,
-    bytes_read: &'a Counter,
+/// Returns the text of a file as UTF-8, without its byte order mark. Invalid UTF-8 is passed on unchanged.
+pub(crate) fn decode(file: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file)
 }
 
-impl<'a> Lines<'a> {
-    pub(crate) fn open(path: &Path, bytes_read: &'a Counter) -> io::Result<Self> {
-        Ok(Self { file: BufReader::new(File::open(path)?), bytes_read })
+/// The lines of a text file. Each includes its line end.
+pub(crate) struct Lines {
+    text: BufReader<Box<dyn Read>>,
+    /// The same text, from which long lines are read once they are measured.
+    follower: Box<dyn Read>,
+    /// The bytes that `text` has yielded and `follower` has not.
+    lag_bytes: u64,
+}
+
+impl Lines {
+    pub(crate) fn open(path: &Path, bytes_read: &Counter) -> io::Result<Self> {
+        Ok(Self {
+            text: BufReader::new(Box::new(decode(bytes_read.reader(File::open(path)?)))),
+            follower: Box::new(decode(File::open(path)?)),
+            lag_bytes: 0,
+        })
+    }
+
+    /// Reads up to the end of the line, but no more than may be buffered unmeasured.
+    fn read_part(&mut self, part: &mut Vec<u8>) -> io::Result<usize> {
+        part.clear();
+        let len = self.text.by_ref().take(IMPORT_UNMEASURED_LINE_BYTES_MAX).read_until(b'\n', part)?;
+        self.lag_bytes += len as u64;
+        Ok(len)
     }
 
     fn read_line(&mut self) -> io::Result<Option<Result<Vec<u8>, OversizedLine>>> {
         let mut line = Vec::new();
-        let mut len =
-            self.file.by_ref().take(IMPORT_UNMEASURED_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        self.bytes_read.add(len as u64);
+        let mut len = self.read_part(&mut line)?;
         if (len as u64) < IMPORT_UNMEASURED_LINE_BYTES_MAX || line.ends_with(b"\n") {
             return Ok((len > 0).then_some(Ok(line)));
         }
 
-        let start = self.file.stream_position()? - len as u64;
         let mut size = LineSize::new(VALUE_BYTES_CEILING, IMPORT_LINE_OVERHEAD_BYTES_MAX);
         while !line.is_empty() {
             size.add(&line);
             if line.ends_with(b"\n") {
                 break;
             }
-            line.clear();
-            len += self.file.by_ref().take(IMPORT_UNMEASURED_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-            self.bytes_read.add(line.len() as u64);
+            len += self.read_part(&mut line)?;
         }
         if size.is_oversized() {
             return Ok(Some(Err(OversizedLine)));
         }
 
+        let earlier_bytes = std::mem::take(&mut self.lag_bytes) - len as u64;
+        io::copy(&mut self.follower.by_ref().take(earlier_bytes), &mut io::sink())?;
         let mut line = vec![0; len];
-        self.file.seek(SeekFrom::Start(start))?;
-        self.file.read_exact(&mut line)?;
+        self.follower.read_exact(&mut line)?;
         Ok(Some(Ok(line)))
     }
 }
 
-impl Iterator for Lines<'_> {
+impl Iterator for Lines {
     type Item = io::Result<Result<Vec<u8>, OversizedLine>>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -200,8 +218,6 @@ fn base64_len(bytes: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
 
     /// Measures a line against a limit of 30 bytes. Each `~` in it stands for `count` times `unit`.
@@ -246,21 +262,25 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_returned_whole() {
+    fn long_lines_are_returned_whole_in_every_encoding() {
         let unmeasured = IMPORT_UNMEASURED_LINE_BYTES_MAX as usize;
         let line = |len: usize| "x".repeat(len) + "\n";
         let lines = [
             line(unmeasured - 1),
             line(unmeasured),
             line(0),
+            "ü€".repeat(unmeasured / 4) + "\n",
             line(2 * unmeasured - 1),
             "x".repeat(unmeasured),
         ];
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(lines.concat().as_bytes()).unwrap();
+        let marked = format!("\u{feff}{}", lines.concat());
+        let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
 
-        let counter = Counter::default();
-        let read = Lines::open(file.path(), &counter).unwrap().map(|line| line.unwrap().unwrap());
-        assert!(read.eq(lines.map(String::into_bytes)));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for content in [lines.concat().into_bytes(), marked.into_bytes(), utf16] {
+            std::fs::write(&file, content).unwrap();
+            let read = Lines::open(file.path(), &Counter::default()).unwrap();
+            assert!(read.map(|line| line.unwrap().unwrap()).eq(lines.iter().map(String::as_bytes)));
+        }
     }
 }
