@@ -109,7 +109,7 @@ impl Backups {
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
 
         let (all, damaged) = destination.list_with_damaged().await?;
-        // If not even the new backup is readable, nothing would ever expire, and nobody would notice.
+        // If not even the new backup is readable, nothing would ever expire, and no error would show it.
         if let ([], [.., file]) = (&all[..], &damaged[..]) {
             return Err(BackupStorageError::Damaged { name: file.name.clone(), reason: file.reason.clone() });
         }

@@ -6,9 +6,9 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use quorate_cli_io::error::Failure;
+use quorate_config::text_file::decode;
 
 use crate::limits::IMPORT_FORMAT_PROBE_BYTES;
-use crate::lines::decode;
 
 /// A format that `quorate import` reads.
 #[derive(Debug, Clone, Copy)]

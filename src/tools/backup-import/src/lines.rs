@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
-use encoding_rs_io::DecodeReaderBytesBuilder;
 use quorate_cli_io::progress::Counter;
+use quorate_config::text_file::decode;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use crate::limits::{IMPORT_LINE_OVERHEAD_BYTES_MAX, IMPORT_UNMEASURED_LINE_BYTES_MAX};
@@ -28,11 +28,6 @@ impl From<OversizedLine> for anyhow::Error {
              smaller ones"
         )
     }
-}
-
-/// Returns the text of a file as UTF-8, without its byte order mark. Invalid UTF-8 is passed on unchanged.
-pub(crate) fn decode(file: impl Read) -> impl Read {
-    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file)
 }
 
 /// The lines of a text file. Each includes its line end.

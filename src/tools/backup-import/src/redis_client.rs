@@ -108,7 +108,8 @@ impl RedisAddress {
             port: authority.port_u16().unwrap_or(PORT_DEFAULT),
             database,
             user: decode(user),
-            password: decode(password).or_else(|| std::env::var(PASSWORD).ok()),
+            password: decode(password)
+                .or_else(|| std::env::var(PASSWORD).ok().filter(|text| !text.is_empty())),
             tls: tls.filter(|_| is_tls),
         })
     }
