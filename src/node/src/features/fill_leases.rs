@@ -13,14 +13,14 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Outcome, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::NodeId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
-    AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags, Txn,
+    AcquireLock, Command, Condition, Fill, LockValue, Rejection, RenewFillLease, Reply, Set, Tags, Txn,
 };
-use quorate_state::map::ValuePart;
+use quorate_state::map::{Entry, ValuePart};
 use quorate_transport::peer::PeerState;
 use tokio::time::Instant;
 
@@ -175,6 +175,69 @@ impl FillLeases<'_> {
         }
     }
 
+    /// Like [`Self::try_fill`] without a wait, for distinct keys of one group, in one transaction. Returns
+    /// the results for the first keys. There are none, and nothing has changed, if the transaction is refused.
+    ///
+    /// # Errors
+    /// If the outcome of the transaction is unknown. Its leases then simply expire.
+    pub async fn try_fill_all(
+        &self,
+        fills: &[(Key, FillOptions)],
+        deadline: Instant,
+    ) -> Result<Vec<Result<(ReadOk, FillLease)>>> {
+        let read = |key| Read::new(key, Consistency::Linearizable, ValuePart::Full);
+        let reads: Vec<_> = fills.iter().map(|(key, _)| read(key.clone())).collect();
+        let values = self.node.read_pipeline(&reads, 1, deadline).await.results;
+        let reads: Vec<_> = fills.iter().take(values.len()).map(|(key, _)| read(key.fill_lease())).collect();
+        let leases = self.node.inner.requests.reader.read_many(&reads, deadline).await;
+
+        // The transaction validates every read, so all results hold at the moment of its commit.
+        let as_found = |found: &ReadOk| {
+            found.entry.as_ref().map_or(Condition::Absent, |entry| Condition::Version(entry.version))
+        };
+        let mut watched = Vec::new();
+        let mut acquisitions = Vec::new();
+        let mut decided = Vec::new();
+        for ((key, options), reads) in fills.iter().zip(values.into_iter().zip(leases)) {
+            let (Ok(value), Ok(lease)) = reads else { break };
+            watched.extend([(key.clone(), as_found(&value)), (key.fill_lease(), as_found(&lease))]);
+
+            let state = match &lease.entry {
+                _ if value.is_fresh(options.refresh) => Some(FillLease::NotNeeded),
+                Some(entry) if is_cached_absence(entry) => Some(FillLease::NotNeeded),
+                Some(_) => Some(FillLease::Busy),
+                None => {
+                    let ttl_ms = options.lease_ttl.as_millis() as u64;
+                    acquisitions.push(Command::AcquireLock(AcquireLock::new(
+                        key.fill_lease(),
+                        String::new(),
+                        ttl_ms,
+                    )));
+                    None
+                }
+            };
+            decided.push((value, state));
+        }
+        if decided.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut grants = match self.node.write(Command::Txn(Txn::new(watched, acquisitions)), deadline).await
+        {
+            Ok(WriteOk { reply: Reply::Many(replies), .. }) => replies.into_iter(),
+            Err(error) if error.outcome == Some(Outcome::Unknown) => return Err(error.without_outcome()),
+            _ => return Ok(Vec::new()),
+        };
+        let mut next_grant = || match grants.next().unwrap_or(Reply::Done) {
+            Reply::Written(written) => Ok(FillLease::Granted(written.version)),
+            other => Err(refusal(other).without_outcome()),
+        };
+        let result = |(value, state): (ReadOk, Option<FillLease>)| {
+            state.map_or_else(&mut next_grant, Ok).map(|lease| (value, lease))
+        };
+        Ok(decided.into_iter().map(result).collect())
+    }
+
     /// Waits until the fill lease that `waiter` has seen has ended, and revokes it if its node is down. The
     /// wait acquires nothing, so the caller can cancel and resume it at any time.
     ///
@@ -311,6 +374,10 @@ impl FillLeases<'_> {
         }
         Ok(written)
     }
+}
+
+fn is_cached_absence(lease: &Entry) -> bool {
+    LockValue::parse(&lease.value).is_ok_and(|lease| lease.owner == Fill::ABSENT)
 }
 
 /// Returns whether a write was refused for lack of memory or disk space. Reads still succeed then.

@@ -1,4 +1,4 @@
-//! Pipelines of `SMOVE` or `PUBLISH`, whose commands share their round trips.
+//! Pipelines of `SMOVE`, `CACHE.GET` or `PUBLISH`, whose commands share their round trips.
 
 use crate::support::{AuthCluster, Cluster, Redis, request};
 
@@ -54,6 +54,30 @@ async fn moves_between_groups_share_transactions_in_their_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn misses_share_the_entries_that_grant_their_fill_leases() {
+    let cluster = Cluster::single_with(|config| config.groups = 1).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call("SET k97 v").await, "+OK");
+    assert_eq!(redis.call("CACHE.ABSENT k98 PX 60000").await, "+OK");
+    redis.call("CACHE.GET k99 FILL 60000").await;
+
+    // The last command repeats a key, whose lease the first one already has.
+    let mut gets = numbered(|at| format!("CACHE.GET k{at} FILL 60000"));
+    gets.push(gets[0].clone());
+    let before = entries(&cluster).await;
+    let replies = pipeline(&mut redis, &gets).await;
+    let count = entries(&cluster).await - before;
+    assert!(count < 50.0, "{count} log entries");
+    assert_eq!(replies[97..], [r#"["v", :0]"#, "[nil, :0]", "[nil, nil]", "[nil, nil]"]);
+
+    // Each token belongs to the key of its own command.
+    let token = |at: usize| replies[at].strip_prefix("[nil, :").unwrap().trim_end_matches(']');
+    let fills: Vec<_> = (0..97).map(|at| format!("CACHE.SET k{at} v FILL {}", token(at))).collect();
+    assert_eq!(pipeline(&mut redis, &fills).await, ["+OK"; 97]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
 async fn messages_share_their_broadcasts_in_their_order() {
     let cluster = Cluster::with_groups(3, 1).await;
@@ -81,7 +105,7 @@ async fn each_command_of_a_series_needs_its_own_permission() {
     let mut redis = cluster.redis(AuthCluster::root()).await;
     assert_eq!(redis.call("AUTH app password").await, "+OK");
 
-    for command in ["SMOVE own NAME m", "PUBLISH NAME m"] {
+    for command in ["SMOVE own NAME m", "CACHE.GET NAME FILL 1000", "PUBLISH NAME m"] {
         let names = ["own1", "own2", "own3", "own4", "other", "own5"];
         let replies = pipeline(&mut redis, &names.map(|name| command.replace("NAME", name))).await;
         let refused: Vec<_> = replies.iter().map(|reply| reply.starts_with("-NOPERM")).collect();

@@ -219,7 +219,7 @@ pub const READ_ONLY_RUNS_MAX: usize = 3;
 pub const HEAVY_READS_PER_USER_MAX: usize = quorate_primitives::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
-/// Maximum number of pipelined `PUBLISH` commands that share their round trips.
+/// Maximum number of pipelined `PUBLISH` or `CACHE.GET` commands that share their round trips.
 pub const SERIES_COMMANDS_MAX: usize = 256;
 /// How long a *shared batch* (concurrent scripts on different keys, with one commit) may run on its thread
 /// before it is abandoned and its scripts run separately. It leaves time for the operating system to

@@ -99,6 +99,39 @@ async fn attempt_fill(
         return Ok(Attempted::Wait(Awaited::FillLease(key, waiter)));
     }
 
+    Ok(Attempted::Reply(reply_with_lease(found, lease)))
+}
+
+/// Executes fills that do not wait, of distinct keys in one group. Returns the replies to at least the first.
+pub(crate) async fn fill_series(node: &ClusterNode, fills: Vec<FillPlan>) -> Vec<Value> {
+    let wait_until = Instant::now();
+    let with_options =
+        |FillPlan { key, lease_ttl, refresh, .. }| (key, FillOptions { lease_ttl, wait_until, refresh });
+    let fills: Vec<_> = fills.into_iter().map(with_options).collect();
+    let deadline = || Instant::now() + node.request_timeout();
+
+    let mut results = Vec::new();
+    if fills.len() > 1 {
+        let together = node.fill_leases().try_fill_all(&fills, deadline()).await;
+        results = together.unwrap_or_else(|error| vec![Err(error); fills.len()]);
+    }
+
+    // Another transaction would probably be refused too.
+    if results.is_empty() {
+        for (key, options) in &fills {
+            let attempt = node.fill_leases().try_fill("", key, None, *options, deadline()).await;
+            results.push(attempt.map(|attempt| (attempt.found, attempt.lease)));
+            if results.last().is_some_and(Result::is_err) {
+                break;
+            }
+        }
+    }
+
+    let reply = |(found, lease)| reply_with_lease(found, lease);
+    results.into_iter().map(|result| result.map_or_else(Value::from, reply)).collect()
+}
+
+fn reply_with_lease(found: ReadOk, lease: FillLease) -> Value {
     // The client fetches the value if it gets a token other than 0. No token means that another client has
     // the fill lease.
     let token = match lease {
@@ -106,7 +139,7 @@ async fn attempt_fill(
         FillLease::Granted(token) => Some(token),
         FillLease::Busy => None,
     };
-    Ok(Attempted::Reply(fill_reply(found.entry, token)))
+    fill_reply(found.entry, token)
 }
 
 /// Returns the builder of the reply to a [`FillPlan`] whose first read finds a fresh value.

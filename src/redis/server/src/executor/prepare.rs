@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_api::error::Result;
 use quorate_auth::Denied;
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, Plan, WaitPlan};
+use quorate_commands::plan::{Context, FillPlan, Plan, WaitPlan};
 use quorate_commands::planners::args::small_integer;
 use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
@@ -47,6 +47,8 @@ pub(super) enum Alone {
     Server(ServerCommand),
     /// A command that runs like a script: on a worker thread, against private copies of its keys.
     Overlay(&'static DataCommand),
+    /// A `CACHE.GET` that probably misses, and may begin a [series](super::series).
+    Fill(&'static DataCommand, Box<FillPlan>),
     Planned(&'static DataCommand, ExecutionMode, Box<Plan>),
 }
 
@@ -185,7 +187,7 @@ impl Executor<'_> {
     }
 
     #[inline(always)]
-    fn guard(&self) -> acl::Guard<'_> {
+    pub(super) fn guard(&self) -> acl::Guard<'_> {
         let client = Some(&*self.session.client);
         let is_in_transaction = self.session.queue.is_some();
         acl::Guard { node: self.node, caller: &self.caller, client, is_in_transaction }
@@ -379,12 +381,16 @@ impl Executor<'_> {
             // `CACHE.GET` with `FILL` joins the run as a read. If it misses, the run ends there, so no
             // write may follow it.
             Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {
-                run.is_read_only = true;
-                let read = self.read(fill.key.clone(), ValuePart::Full);
-                run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
                 // If the key is probably missing, end the run now. The reads after a miss would be
                 // repeated, and count twice towards the rate limit.
+                let read = self.read(fill.key.clone(), ValuePart::Full);
                 let is_missing = run.capacity > 1 && node.estimate_read_bytes(&read.key, &read.part) == 0;
+                if is_missing && run.may_mix && fill.wait.is_zero() {
+                    return Ok(Next::Alone(Alone::Fill(command, Box::new(fill))));
+                }
+
+                run.is_read_only = true;
+                run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
                 run.reads.push(read);
                 return Ok(if is_missing { Next::End } else { Next::Continue });
             }

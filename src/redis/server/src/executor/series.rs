@@ -4,13 +4,17 @@
 //! | Command | What the calls share |
 //! |---|---|
 //! | `SMOVE` between groups | One cross-group transaction |
+//! | `CACHE.GET` with `FILL`, without `WAIT`, in one group | The transaction that acquires the fill leases |
 //! | `PUBLISH` | The broadcast to the other nodes |
 //!
 //! Each function gets the rest of the pipeline, whose first command has passed all checks. It executes at
 //! least that one, and returns how many it has executed.
 
+use std::collections::BTreeSet;
+
 use bytes::BytesMut;
 use futures_util::future::join_all;
+use quorate_commands::plan::{FillPlan, Plan, WaitPlan};
 use quorate_commands::planners::spec::DataCommand;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
@@ -21,6 +25,7 @@ use crate::command_table;
 use crate::limits::{SCRIPT_BATCH_MAX, SERIES_COMMANDS_MAX, SUBSCRIBER_BACKLOG_BYTES};
 use crate::scripting::commands as script;
 use crate::server::pubsub;
+use crate::waiting;
 
 impl Executor<'_> {
     /// Executes `SMOVE`s on one overlay, which checks the permissions for their keys.
@@ -37,6 +42,37 @@ impl Executor<'_> {
         self.send_series(row, replies, out).await
     }
 
+    /// Executes `CACHE.GET`s with `FILL`, up to the first with a repeated key or with one in another group.
+    pub(super) async fn run_fills(
+        &mut self,
+        command: &'static DataCommand,
+        first: FillPlan,
+        row: Option<usize>,
+        frames: &[Frame],
+        out: &mut BytesMut,
+    ) -> usize {
+        let first_key = first.key.clone();
+        let mut keys = BTreeSet::from([first_key.clone()]);
+        let later = self.series(row, frames).skip(1).map_while(|frame| self.plan_fill(command, frame));
+        let later = later.take_while(|fill| {
+            !self.node.spans_groups([&first_key, &fill.key]) && keys.insert(fill.key.clone())
+        });
+        let fills = std::iter::once(first).chain(later).collect();
+
+        let replies = waiting::fill_series(self.node, fills).await;
+        self.send_series(row, replies, out).await
+    }
+
+    /// Returns the plan of a permitted `CACHE.GET` that has `FILL` and does not wait.
+    fn plan_fill(&self, command: &'static DataCommand, frame: &Frame) -> Option<FillPlan> {
+        let plan = command.plan(&self.context, &frame[1..]).ok()?;
+        self.guard().check_plan(&command.spec, &frame[1..], &self.context, &plan).ok()?;
+        match plan {
+            Plan::Wait(WaitPlan::Fill(fill)) if fill.wait.is_zero() => Some(fill),
+            _ => None,
+        }
+    }
+
     /// Publishes all messages in order, and only then waits for the other nodes.
     pub(super) async fn run_publishes(
         &mut self,
@@ -44,7 +80,7 @@ impl Executor<'_> {
         frames: &[Frame],
         out: &mut BytesMut,
     ) -> usize {
-        let calls = self.series(row, frames);
+        let calls: Vec<_> = self.series(row, frames).collect();
         let mut time_slice = YieldBudget::start();
         let mut counts = Vec::with_capacity(calls.len());
         let mut bytes = 0;
@@ -64,12 +100,12 @@ impl Executor<'_> {
     }
 
     /// Returns the first command, and those after it that have the same `row` and pass the checks of `admit`.
-    fn series<'f>(&self, row: Option<usize>, frames: &'f [Frame]) -> std::vec::IntoIter<&'f Frame> {
-        let later = frames[1..].iter().take(SERIES_COMMANDS_MAX - 1).take_while(|frame| {
+    fn series<'f>(&self, row: Option<usize>, frames: &'f [Frame]) -> impl Iterator<Item = &'f Frame> {
+        let later = frames[1..].iter().take(SERIES_COMMANDS_MAX - 1).take_while(move |frame| {
             let entry = command_table::find(&frame[0]);
             entry.map(|entry| entry.row) == row && self.admit(entry, frame).is_ok()
         });
-        frames[..1].iter().chain(later).collect::<Vec<_>>().into_iter()
+        frames[..1].iter().chain(later)
     }
 
     async fn send_series(&mut self, row: Option<usize>, replies: Vec<Value>, out: &mut BytesMut) -> usize {

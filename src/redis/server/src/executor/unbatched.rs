@@ -53,6 +53,9 @@ impl Executor<'_> {
 
         let audit = self.begin_audit(row.map(|row| &command_table::all()[row]), frame);
         let reply = match alone {
+            Alone::Fill(command, fill) => {
+                return Box::pin(self.run_fills(command, *fill, row, frames, out)).await;
+            }
             Alone::Overlay(command) if command.spec.name == "smove" => {
                 return Box::pin(self.run_member_moves(command, row, frames, out)).await;
             }
