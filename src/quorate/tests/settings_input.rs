@@ -118,6 +118,7 @@ fn bundle_with_an_unreadable_certificate_is_refused_by_node_and_client() {
         (ca.replace("-----END CERTIFICATE-----\n", ""), "only 1 of its 2"),
         (ca.replace("-----", "\u{2014}\u{2013}"), "only 1 of its 2"),
         (ca.replace('\n', " "), "only 1 of its 2"),
+        (ca.replace(' ', "\u{a0}"), "only 1 of its 2"),
         (format!("#{ca}"), "only 1 of its 2"),
         (ca.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
     ] {
@@ -127,6 +128,10 @@ fn bundle_with_an_unreadable_certificate_is_refused_by_node_and_client() {
         let error = tls_from_files(Some(&bundle), None).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
+
+    let der = quorate_client::pem::certificates(ca.as_bytes()).unwrap()[0].to_vec();
+    dir.write("ca.pem", [ca.as_bytes(), der.as_slice()].concat());
+    dir.run(validate, &[]).refused_with("one of its certificates is DER");
 }
 
 #[test]

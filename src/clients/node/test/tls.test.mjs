@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempDisposable, readFile } from "node:fs/promises";
 import { createServer } from "node:https";
@@ -38,9 +39,12 @@ test("every CA of a bundle is trusted, or the bundle is refused", async (t) => {
     assert.equal((await client.get("k")).value, "read");
   }
 
-  for (const damaged of [own.slice(1), own.slice(0, 100), own.replace("MII", "")]) {
+  for (const damaged of [own.slice(1), own.slice(0, 100), own.replace("MII", ""), own.replaceAll(" ", "\u00a0")]) {
     assert.throws(() => new Client({ endpoints: [endpoint], ca: `${other}\n${damaged}` }), /only 1 of its 2/);
   }
+
+  const joined = Buffer.concat([Buffer.from(`${other}\n`), new X509Certificate(own).raw]);
+  assert.throws(() => new Client({ endpoints: [endpoint], ca: joined }), /is DER/);
 });
 
 test("a private CA is trusted only if a variable of the environment names it", async (t) => {

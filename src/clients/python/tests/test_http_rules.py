@@ -48,7 +48,8 @@ class EndpointTests(unittest.TestCase):
         path.write_bytes(ca.encode("utf-8-sig") * 2 + textwrap.indent(ca, "# ").encode())
         quorate.Client(ca_file=path)
 
-        for second in [textwrap.indent(ca, "  ").encode(), ca.encode("utf-16"), ca[1:].encode()]:
+        mangled = [textwrap.indent(ca, "  "), ca[1:], ca.replace(" ", "\xa0")]
+        for second in [*map(str.encode, mangled), ca.encode("utf-16"), b"0\x82\x03\n0\x82"]:
             path.write_bytes(ca.encode() + second)
             with self.subTest(second), self.assertRaisesRegex(ValueError, "a certificate cannot be read"):
                 quorate.Client(ca_file=path)

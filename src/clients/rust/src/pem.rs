@@ -24,7 +24,7 @@ pub enum PemError {
     /// Some certificates are damaged.
     #[error(
         "only {readable} of its {total} certificates can be read; each needs its own lines -----BEGIN \
-         CERTIFICATE----- and -----END CERTIFICATE-----, with only base64 between them"
+         CERTIFICATE----- and -----END CERTIFICATE-----, in plain ASCII, with only base64 between them"
     )]
     Damaged {
         /// The number of intact certificates.
@@ -32,6 +32,9 @@ pub enum PemError {
         /// The number of all certificates.
         total: usize,
     },
+    /// A binary certificate has been joined with others in PEM form.
+    #[error("one of its certificates is DER; convert that with `openssl x509 -inform der` before joining it")]
+    JoinedDer,
     /// A certificate has another form.
     #[error("a section of the kind {label} cannot be read; convert it with `{command}`")]
     OtherForm {
@@ -65,13 +68,17 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
         }
     }
 
-    // Count both kinds of boundary, without their dashes, so that a certificate still counts if one of its
-    // boundaries is missing or mangled.
+    // Count both kinds of boundary, without their dashes and spaces, so that a certificate still counts if
+    // one of its boundaries is missing or mangled.
+    let unspaced = text.replace([' ', '\t'], "");
     let boundaries = |word: &str| {
-        let count = |label: &str| text.matches(&format!("{word} {label}")).count();
-        count("CERTIFICATE") - count("CERTIFICATE REQUEST")
+        let count = |label: &str| unspaced.matches(&format!("{word}{label}")).count();
+        count("CERTIFICATE") - count("CERTIFICATEREQUEST")
     };
     let total = boundaries("BEGIN").max(boundaries("END"));
+    if total > 0 && has_der_certificate(file) {
+        return Err(PemError::JoinedDer);
+    }
 
     let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
     match found.len() {
@@ -91,6 +98,11 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
         let is_encrypted = text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED");
         if is_encrypted { PemError::EncryptedKey } else { PemError::NoKey }
     })
+}
+
+/// Returns whether a file contains the start of a certificate in DER: two nested sequences with long lengths.
+fn has_der_certificate(file: &[u8]) -> bool {
+    file.windows(6).any(|start| matches!(start, [0x30, 0x82, _, _, 0x30, 0x81 | 0x82]))
 }
 
 /// Returns the text without indentation and comments, and with each section on its own lines.

@@ -37,13 +37,20 @@ function pem(name: string, value: unknown): string {
   throw new TypeError(`invalid ${name}: expected the contents of a PEM file, as readFileSync returns them`);
 }
 
+/** The start of a certificate in DER: two nested sequences with long lengths. */
+const DER_CERTIFICATE = /0\x82..0[\x81\x82]/s;
+
 /** Like `pem`, but also checks every certificate, because Node.js silently drops those that it cannot read. */
 function certificates(name: string, value: unknown): string {
   const text = pem(name, value);
+  if (value instanceof Uint8Array && DER_CERTIFICATE.test(Buffer.from(value).toString("latin1"))) {
+    throw new TypeError(`invalid ${name}: one of its certificates is DER; convert that to PEM`);
+  }
+
   const sections = text.match(/^-----BEGIN ([\w ]*CERTIFICATE)-----$[^-]*^-----END \1-----$/gm) ?? [];
   const readable = sections.filter(isCertificate).length;
 
-  const count = (word: string) => text.match(new RegExp(`${word} [\\w ]*CERTIFICATE(?! REQUEST)`, "g"))?.length ?? 0;
+  const count = (word: string) => text.match(new RegExp(`${word}( [\\w ]*)?CERTIFICATE(?! REQUEST)`, "g"))?.length ?? 0;
   const total = Math.max(count("BEGIN"), count("END"));
   if (readable === total) return text;
   throw new TypeError(`invalid ${name}: only ${readable} of its ${total} certificates can be read; replace the others`);

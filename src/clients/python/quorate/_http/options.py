@@ -156,11 +156,15 @@ def _flag(name: str, value: object) -> bool:
 
 def _has_skipped_certificate(bundle: bytes) -> bool:
     """Return whether a certificate lacks a proper first line. OpenSSL skips such a one without an error."""
+    # A certificate in DER begins with two nested sequences.
+    if re.search(rb"0\x82..0[\x81\x82]", bundle, re.DOTALL):
+        return True
+
     lines = [line for line in bundle.splitlines() if not line.lstrip().startswith(b"#")]
     begins = sum(bool(re.match(rb"(\xef\xbb\xbf)?-----BEGIN [A-Z0-9 ]*CERTIFICATE-----", line)) for line in lines)
 
-    # Without its zero bytes, a certificate in UTF-16 is counted too.
-    return begins < sum(b"END CERTIFICATE-" in line.replace(b"\0", b"") for line in lines)
+    # Only visible ASCII is compared, so that a certificate in UTF-16 or with no-break spaces is counted too.
+    return begins < sum(b"ENDCERTIFICATE-" in re.sub(rb"[^!-~]", b"", line) for line in lines)
 
 
 def _tls_context(options: ClientOptions) -> ssl.SSLContext | None:
