@@ -56,6 +56,7 @@ def test_hash_editor(console):
     submit(page, user, HOSTILE[0], "Remove…", "Remove the field")
     assert redis(console, "HMGET", "hash", "new", HOSTILE[0]) == ["", None]
     assert page.run("window.owned === undefined && !document.querySelector('dialog img, dialog script')")
+    user.wait_for_text(f"Version\n{console.nodes[0].api('GET', '/v1/kv/default/hash')['version']}")
     user.click("Delete…")
     user.click("Delete the key")
     user.wait_for_text("0 keys in total.")

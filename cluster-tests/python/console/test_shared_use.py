@@ -210,6 +210,21 @@ def test_deletion_spares_a_successor(console: Console, node: Node, key: str, cre
     user.wait_for_text("Out of date. Another client has replaced this key")
 
 
+def test_overwritten_collection_is_deleted_only_after_a_second_confirmation(console: Console, node: Node) -> None:
+    redis(node, "SADD", "{stored}old", "a")
+    redis(node, "SADD", "{stored}new", "b", "c")
+    _, user = sign_in(console, "keys")
+    open_key(user, "{stored}old")
+    user.click("Delete…")
+    redis(node, "SUNIONSTORE", "{stored}old", "{stored}new")
+    user.click("Delete the key")
+    user.wait_for_text("changed or replaced this key, which now has 2 members")
+    assert redis(node, "SADD", "{stored}old", "b", "d") == 1
+
+    user.click("Delete the key")
+    user.wait_for_text("0 keys in total.")
+
+
 def test_reader_can_read(console: Console, node: Node) -> None:
     db = node.api("PUT", "/v1/namespaces/named", {})["db"]
     redis(node, "HSET", "profile", "name", "Ann")

@@ -2,7 +2,7 @@
 // replaced the one shown. Collections are in collection.js. An entry has a `type` only if it is a collection. A lock
 // cannot be edited, because another owner, token or expiry time would break its mutual exclusion.
 
-import { call, Problem } from './api.js';
+import { call, conflict, Problem } from './api.js';
 import { collectionEditor, elementInputs } from './collection.js';
 import { TYPES } from './collection_types.js';
 import { attempt, buttons, follow, form, open, required } from './dialog.js';
@@ -105,9 +105,9 @@ export function editEntry(namespace, row, changed) {
       following.now();
     }) : null;
     const body = el('div', {}, facts.node, elements?.node);
-    content.replaceChildren(notice, body, editor(entry, { dialog, changed, load }));
-
     let latest = entry;
+    content.replaceChildren(notice, body, editor(entry, { dialog, changed, load, latest: () => latest }));
+
     const update = async () => {
       const now = await reread(latest);
       if (!isSameVersion(now, latest)) elements?.reload();
@@ -123,8 +123,8 @@ export function editEntry(namespace, row, changed) {
   load();
 }
 
-function editor(entry, { dialog, changed, load }) {
-  const remove = () => confirmDelete(entry, () => {
+function editor(entry, { dialog, changed, load, latest }) {
+  const remove = () => confirmDelete(latest(), () => {
     dialog.close();
     changed();
   });
@@ -151,9 +151,18 @@ function deletionEffect({ type, lock }) {
 }
 
 function confirmDelete(entry, done) {
+  // SUNIONSTORE, COPY and RESTORE replace a collection but keep its creation time, so they look like any
+  // other write. The user is asked only once, or a busy collection could never be deleted.
+  let hasAsked = false;
+  const check = (now) => {
+    if (!entry.type || hasAsked || isSameVersion(now, entry)) return;
+    hasAsked = true;
+    throw conflict(`Another client has changed or replaced this key, which now has ${sizeText(now)}. To delete it anyway, confirm again.`);
+  };
+
   const feedback = el('div');
   const submitButton = el('button', { type: 'submit', class: 'danger' }, 'Delete the key');
-  const submit = attempt(feedback, submitButton, () => deleteKey(entry), () => {
+  const submit = attempt(feedback, submitButton, () => deleteKey(entry, check), () => {
     dialog.close();
     done();
   });

@@ -54,9 +54,11 @@ export function isSameVersion(one, other) {
 }
 
 // Calls `write(entry)` with the key's current state. That write must depend on the entry's version.
-async function ifSame(shown, write) {
+// `check(entry)` may throw to prevent it.
+async function ifSame(shown, write, check = () => {}) {
   for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
     const now = await reread(shown);
+    check(now);
     try {
       return await write(now);
     } catch (problem) {
@@ -66,13 +68,13 @@ async function ifSame(shown, write) {
   throw conflict('The key changes too often to check that it is still the one shown. To write it without this check, use the view “Command line”.');
 }
 
-/** Applies an operation of a batch to the key, if it is still the same key. */
-export function writeKey(shown, operation) {
+/** Applies an operation of a batch to the key, if it is still the same key and `check(now)` passes. */
+export function writeKey(shown, operation, check) {
   return ifSame(shown, async ({ namespace, key, key_b64: encoded, version }) => {
     const operations = [{ ...operation, ns: namespace, key, key_b64: encoded, if_version: version }];
     const { results: [result] } = await sendJson('POST', '/v1/batch', { operations });
     if (result.status >= 300) throw new Problem(result.status, result);
-  });
+  }, check);
 }
 
 /** Replaces a string, if it is still the same key. It keeps its tags, and its expiry if `ttlMs` is undefined. */
@@ -88,9 +90,9 @@ export function writeValue(shown, { bytes, mediaType }, ttlMs) {
   });
 }
 
-/** Deletes the key, if it is still the same key. */
-export async function deleteKey(shown) {
-  if (!shown.lock) return writeKey(shown, { op: 'delete' });
+/** Deletes the key, if it is still the same key. `check` is as for `writeKey`, and ignored for a lock. */
+export async function deleteKey(shown, check) {
+  if (!shown.lock) return writeKey(shown, { op: 'delete' }, check);
 
   // Unlike a version, the fencing token survives any number of renewals.
   await reread(shown);
