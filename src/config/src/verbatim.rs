@@ -45,14 +45,17 @@ pub fn in_text(text: &str) -> Option<Leftover> {
 /// Returns the leftover in a path, if it has one.
 pub fn in_path(path: &Path) -> Option<Leftover> {
     let first = path.components().find(|part| *part != Component::CurDir)?.as_os_str().to_string_lossy();
-    let whole = path.to_string_lossy();
+
+    // Other dollar signs occur in real names, such as those of Windows shares.
+    let begins_name = |rest: &str| rest.starts_with(|c: char| matches!(c, '{' | '(' | 'A'..='Z'));
+    let has_variable = first.starts_with('$') || path.to_string_lossy().split('$').skip(1).any(begins_name);
 
     if first.starts_with(QUOTES) {
         Some(Leftover::Quotes)
     } else if first.starts_with('~') {
         Some(Leftover::Tilde)
     } else {
-        (first.starts_with('$') || whole.contains("${") || whole.contains("$(")).then_some(Leftover::Variable)
+        has_variable.then_some(Leftover::Variable)
     }
 }
 
@@ -92,6 +95,13 @@ mod tests {
         }
         for path in ["", ".", "data~", "/srv/~old/data", "/mnt/c$/data", "../bob's"] {
             assert_eq!(in_path(Path::new(path)), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn variable_is_found_anywhere_in_a_path() {
+        for path in ["$dir", "/home/$USER/data", "/data/node-$HOSTNAME", "/data/${id}", "/data/$(POD)"] {
+            assert_eq!(in_path(Path::new(path)), Some(Leftover::Variable), "{path}");
         }
     }
 }
