@@ -245,6 +245,17 @@ async fn data_directory_that_was_written_for_a_shell_is_refused_unless_it_holds_
 }
 
 #[tokio::test]
+async fn new_backup_directory_that_was_written_for_a_shell_is_refused() {
+    let (dir, node) = (Workdir::new(), Process::start());
+    node.ready().await;
+    let create = format!("backup create ~/backups --timeout 30s --endpoint http://{}", node.http);
+    dir.run(&create, &[]).refused_with("only a shell expands");
+
+    fs::create_dir_all(dir.0.path().join("~/backups")).unwrap();
+    dir.run(&create, &[]).succeeded_with("-full-");
+}
+
+#[tokio::test]
 async fn kept_quotes_and_newlines_are_named() {
     let dir = Workdir::new();
     dir.validate(&[("QUORATE_ZONE", "\"a\"")]).succeeded_with("--zone \"a\" includes its quotes");

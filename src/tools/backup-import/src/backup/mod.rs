@@ -6,6 +6,7 @@ mod namespaces;
 mod selection;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -25,7 +26,7 @@ use quorate_cluster::backup_repository::{
     BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
     StoredBackup, check_order, has_doubtful_time, save_observed,
 };
-use quorate_config::units;
+use quorate_config::{units, verbatim};
 use quorate_node::BackupSchedule;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::GroupTime;
@@ -158,6 +159,7 @@ pub fn run(session: ApiSession, command: BackupCommand) -> LocalBoxFuture<'stati
     Box::pin(async move {
         match command {
             BackupCommand::Create { location, incremental } => {
+                location.refuse_leftover()?;
                 create(session, &location.open()?, incremental).await
             }
             BackupCommand::List { location } => list(session, &location.open()?).await,
@@ -186,6 +188,18 @@ pub fn run(session: ApiSession, command: BackupCommand) -> LocalBoxFuture<'stati
 impl LocationArg {
     fn open(&self) -> Result<BackupStorage, Failure> {
         BackupStorage::new(&self.location).map_err(storage_failure)
+    }
+
+    /// Refuses a new directory whose path was written for a shell. Nobody would look for a backup there.
+    fn refuse_leftover(&self) -> Result<(), Failure> {
+        let path = Path::new(&self.location);
+        match verbatim::in_path(path) {
+            // A URL is left to `open`, whose errors hide credentials.
+            Some(leftover) if !self.location.contains("://") && !path.exists() => {
+                Err(Failure::usage("Invalid backup location", format!("{} {leftover}", self.location)))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
