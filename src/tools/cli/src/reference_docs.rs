@@ -89,7 +89,8 @@ A node takes each setting from the first of these sources that has it:
 5. [The configuration of a Redis](redis-configuration.md), if the node is given one.
 6. The default.
 
-`quorate config validate` checks the settings and the files that they name, without starting a node.
+`quorate config validate` checks the settings and their TLS, ACL and token files, without starting a node. It
+opens no listener, writes nothing, and does not read `import-files`.
 `quorate config dump` shows each effective value and its source.
 Neither it nor `quorate config show` shows `requirepass` and `acl-users`.
 
