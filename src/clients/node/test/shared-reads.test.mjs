@@ -112,8 +112,8 @@ test("a fake setImmediate does not stop a read", async (t) => {
 
 test("reads whose turn has outlasted their timeout are still sent, and get half of it", async (t) => {
   for (const count of [1, 2]) {
-    await t.test(`${count} in the turn`, async (t) => {
-      const { simulation, read } = paused(t, { timeoutMs: 1000 });
+    await t.test(`${count} in the turn`, async (subtest) => {
+      const { simulation, read } = paused(subtest, { timeoutMs: 1000 });
       const reads = read(count);
       simulation.now = 1500;
       await simulation.runUntil(3000);

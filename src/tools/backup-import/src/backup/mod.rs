@@ -190,7 +190,7 @@ impl LocationArg {
         BackupStorage::new(&self.location).map_err(storage_failure)
     }
 
-    /// Refuses a new directory whose path was written for a shell. Nobody would look for a backup there.
+    /// Refuses a new directory whose path was written for a shell, which would hide the backup.
     fn refuse_leftover(&self) -> Result<(), Failure> {
         let path = Path::new(&self.location);
         match verbatim::in_path(path) {
