@@ -130,6 +130,24 @@ async fn concurrent_pops_with_a_count_get_null_only_when_all_keys_are_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pops_that_name_a_key_twice_lose_no_element() {
+    let cluster = Cluster::with_groups(1, 3).await;
+    let server = &cluster.servers[0];
+    let lists = ["RPUSH a 1", "RPUSH b 2", "RPUSH c 3 4 5"].map(str::to_owned);
+    let sorted_sets = ["ZADD a 1 x", "ZADD c 2 y 3 z"].map(str::to_owned);
+
+    for (setup, command) in [
+        (&lists[..], "LMPOP 3 a a c LEFT"),
+        (&lists[..], "LMPOP 4 a b a c LEFT COUNT 2"),
+        (&lists[..], "LMPOP 3 a b a LEFT"),
+        (&sorted_sets[..], "ZMPOP 3 a a c MIN"),
+    ] {
+        assert_as_one_by_one(server, setup, &vec![command.to_owned(); 6]).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_moves_share_entries() {
     let cluster = Cluster::with_groups(1, 3).await;
     let server = &cluster.servers[0];

@@ -131,7 +131,10 @@ impl<'a> Popper<'a> {
             }
             Ok(WriteOk { reply: Reply::Many(replies), group, time_ms, .. }) => {
                 let results = key_indexes.into_iter().zip(replies).enumerate();
-                let served = results.take_while(|(position, (key_index, reply))| {
+
+                // A pop that found nothing may precede one that has taken an element, as when the command
+                // names a key twice. The pops are identical, so the results go to the first callers.
+                let served = results.filter(|(position, (key_index, reply))| {
                     *position == 0 || !self.must_retry(*key_index, reply)
                 });
                 served
