@@ -124,7 +124,13 @@ impl Generator {
         match self.random.random_range(0..12) {
             0..3 => self.several(2..4, Self::push),
             3..6 => vec![pop(true)],
-            6 | 7 => vec![pop(false)],
+            6 => vec![pop(false)],
+            7 => {
+                vec![
+                    Command::Pop { keys: std::iter::once(LISTS.start).chain(LISTS).collect(), blocks: false };
+                    3
+                ]
+            }
             8 => vec![pop(false); 2],
             9 => vec![move_element(true)],
             10 => vec![move_element(false)],
