@@ -176,7 +176,7 @@ impl FillLeases<'_> {
     }
 
     /// Like [`Self::try_fill`] without a wait, for distinct keys of one group, in one transaction. Returns
-    /// the results for the first keys. There are none, and nothing has changed, if the transaction is refused.
+    /// the results for the first keys. If the transaction is refused, there are none, and nothing changes.
     ///
     /// # Errors
     /// If the outcome of the transaction is unknown. Its leases then simply expire.
