@@ -130,7 +130,7 @@ pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
 pub const GAP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
-/// the resident memory that is not allocated.
+/// the process's memory beyond its maps and log.
 pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
 
 /// A node releases freed memory to the OS once it reaches the memory in use divided by this number, clamped

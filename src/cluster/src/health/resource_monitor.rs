@@ -129,7 +129,7 @@ impl NodeMonitor {
     /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
     /// full. It is separate from reconciliation, which may block on other nodes.
     pub(crate) async fn watch_local(self: Arc<Self>) {
-        // The overhead is the resident memory that is not allocated. This is its lowest value since
+        // The overhead is the resident memory outside the maps and the log. This is its lowest value since
         // memory was last returned to the OS. It starts at zero, so that what the recovery has freed is
         // returned too.
         let mut overhead_min = 0;
@@ -148,12 +148,10 @@ impl NodeMonitor {
                 next_warning = Instant::now() + GAP_WARNING_INTERVAL;
             }
 
-            // Return memory to the OS once the overhead has grown enough since its lowest point. Buffers that
-            // are in use, such as a snapshot's, must not count, or freeing them would not show.
+            // Return memory to the OS once the overhead has grown enough since its lowest point.
             let used = self.storage.measure_memory();
-            let allocated = quorate_alloc::allocated_bytes().max(used);
             let overhead =
-                quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(allocated));
+                quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
             overhead_min = overhead_min.min(overhead);
             if overhead - overhead_min
                 >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX)
