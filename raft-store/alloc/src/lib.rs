@@ -54,7 +54,7 @@ const HEAP_STEP_BYTES: usize = 1 << 20;
 /// - Above `resident_bytes_max` of anonymous memory, allocations first return the free pages to the
 ///   operating system. They never fail because of that limit.
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), expect(unused_variables))]
-pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>, resident_bytes_max: usize) {
+pub fn configure_malloc(cache_bytes: usize, heaps_max: usize, resident_bytes_max: usize) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         pool::limit(cache_bytes);
@@ -62,9 +62,7 @@ pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>, resident_b
         glibc::set(glibc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES);
         glibc::set(glibc::M_TRIM_THRESHOLD, cache_bytes.clamp(2 * HEAP_STEP_BYTES, HEAP_END_BYTES_MAX));
         glibc::set(glibc::M_TOP_PAD, HEAP_STEP_BYTES);
-        if let Some(heaps_max) = heaps_max {
-            glibc::set(glibc::M_ARENA_MAX, heaps_max);
-        }
+        glibc::set(glibc::M_ARENA_MAX, heaps_max);
     }
 }
 

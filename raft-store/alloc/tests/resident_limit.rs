@@ -12,7 +12,7 @@ const MIB: usize = 1 << 20;
 #[test]
 fn large_blocks_that_replace_small_ones_stay_within_the_limit() {
     const RESIDENT_BYTES_MAX: usize = 80 * MIB;
-    quorate_alloc::configure_malloc(MIB, Some(1), RESIDENT_BYTES_MAX);
+    quorate_alloc::configure_malloc(MIB, 1, RESIDENT_BYTES_MAX);
     let before = quorate_alloc::resident_bytes().unwrap();
     let mut runs = Vec::new();
     for _ in 0..64 {

@@ -15,7 +15,6 @@ use rustix::process::{
 use tokio::runtime::{Builder, Runtime};
 use tracing::warn;
 
-use crate::cgroup;
 use crate::limits::{HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
 
 /// Makes the kernel kill this process when its parent ends. The parent must be `parent`.
@@ -72,9 +71,7 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
 /// Applies the memory plan, which divides the node's memory among its consumers, to what the whole process
 /// shares: the allocator and the memory limit of Lua scripts. Call this before any other thread starts.
 pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
-    // Limit the number of allocator heaps only in a container with a memory limit. With ample memory, it is
-    // better that the threads which load the snapshots do not share a heap.
-    let heaps_max = cgroup::memory_limit().map(|_| worker_threads(threads));
+    let heaps_max = worker_threads(threads);
     let resident_bytes_max = usize::try_from(plan.resident_bytes_max).unwrap_or(usize::MAX);
     quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max, resident_bytes_max);
     quorate_lua::set_memory_limit(plan.script_bytes);
