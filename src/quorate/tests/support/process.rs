@@ -12,6 +12,9 @@ use tempfile::TempDir;
 use super::settings::data_groups;
 use super::{Client, configure_process, eventually};
 
+/// How much of each node's log a failed test prints.
+const SHOWN_LOG_LINES_MAX: usize = 12;
+
 /// A running node; killed when this is dropped.
 pub(crate) struct Process {
     pub(crate) http: SocketAddr,
@@ -75,9 +78,14 @@ impl Process {
 
     /// Kills the process, which must still be running, and starts it again with the same flags and data.
     pub(crate) fn restart(&mut self) {
+        self.kill();
+        self.start_again();
+    }
+
+    /// Kills the process, which must still be running.
+    pub(crate) fn kill(&mut self) {
         assert_eq!(self.child.try_wait().unwrap(), None, "the node has exited: {:?}", self.log().last());
         self.child.kill().unwrap();
-        self.start_again();
     }
 
     /// Starts the process again with the same flags and data, once it has exited.
@@ -154,6 +162,16 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+
+        // The assertion of a failed test rarely shows what the node has done.
+        if std::thread::panicking()
+            && let Ok(log) = self.log.lock()
+        {
+            eprintln!("the end of the log of the node at {}:", self.http);
+            for line in &log[log.len().saturating_sub(SHOWN_LOG_LINES_MAX)..] {
+                eprintln!("{} {} {}", line["timestamp"], line["level"], line["fields"]);
+            }
+        }
     }
 }
 

@@ -26,6 +26,11 @@ impl Redis {
         self.0.request(args).await.unwrap().to_string()
     }
 
+    /// Like [`Self::call_args`], but returns `None` if the server closed the connection.
+    pub(crate) async fn try_call_args(&mut self, args: &[&str]) -> Option<String> {
+        self.0.request(args).await.ok().map(|reply| reply.to_string())
+    }
+
     /// Sends `MULTI`, the commands and `EXEC` at once, and returns the reply to `EXEC`.
     pub(crate) async fn exec(&mut self, commands: &[&str]) -> String {
         let all = ["MULTI"].iter().chain(commands).chain(&["EXEC"]);

@@ -82,9 +82,19 @@ impl ThreeNodes {
     pub(crate) async fn redis_as(&self, index: usize, token: &str) -> Redis {
         eventually("the token is accepted", async || {
             let mut redis = Redis::connect(self.nodes[index].resp).await;
-            (redis.call_args(&["AUTH", token]).await == "+OK").then_some(redis)
+            (self.call_unless_demoted(index, &mut redis, &["AUTH", token]).await? == "+OK").then_some(redis)
         })
         .await
+    }
+
+    /// Returns the reply of the node at `index`, or `None` if it closed the connection because it was
+    /// replaced as the Sentinel master, as it can be while it restarts. Fails if it had another reason.
+    async fn call_unless_demoted(&self, index: usize, redis: &mut Redis, args: &[&str]) -> Option<String> {
+        let reply = redis.try_call_args(args).await;
+        if reply.is_none() {
+            self.nodes[index].wait_for_log("replaced as the Sentinel master").await;
+        }
+        reply
     }
 
     /// Sends an HTTP request to the first node.
@@ -119,9 +129,9 @@ impl ThreeNodes {
             expected.push(redis.call(read).await);
         }
         self.await_local_replies(reads, &expected).await;
-        for node in &mut self.nodes {
-            node.restart();
-        }
+
+        self.nodes.iter_mut().for_each(Process::kill);
+        self.nodes.iter_mut().for_each(Process::start_again);
         self.ready().await;
         self.await_local_replies(reads, &expected).await;
     }
@@ -131,8 +141,10 @@ impl ThreeNodes {
             for (read, expected) in reads.iter().zip(expected) {
                 eventually(&format!("the replica at {index} agrees on {read}"), async || {
                     let mut redis = self.redis(index).await;
-                    assert_eq!(redis.call("CLIENT CONSISTENCY local").await, "+OK");
-                    (redis.call(read).await == *expected).then_some(())
+                    let local = ["CLIENT", "CONSISTENCY", "local"];
+                    assert_eq!(self.call_unless_demoted(index, &mut redis, &local).await?, "+OK");
+                    let read: Vec<&str> = read.split(' ').collect();
+                    (self.call_unless_demoted(index, &mut redis, &read).await? == *expected).then_some(())
                 })
                 .await;
             }
