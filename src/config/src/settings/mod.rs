@@ -311,7 +311,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "client-memory-max",
         value: "SIZE",
         default: Some("0"),
-        help: "Limit for all client buffers; above it the largest clients are disconnected. 0: an eighth of --memory-max, at least 96MiB if that fits",
+        help: "Limit for all client buffers; above it the largest clients are disconnected. 0: a quarter of --memory-max from 96MiB to 256MiB, or an eighth if that is more, as far as that fits",
         apply: |s, t| assign(&mut s.node.client_memory_max, size(t)),
     },
     Setting {
