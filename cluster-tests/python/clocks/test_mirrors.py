@@ -68,7 +68,10 @@ def test_offset_is_reported_and_a_restore_into_a_new_cluster_removes_it(testbed)
     assert offsets(new) == pytest.approx([0] * 2, abs=5)
     assert call(new.resp, "TTL", "key") == pytest.approx(3600, abs=120)
 
+    # Group time counts milliseconds, so let some pass. Otherwise the two writes could tie.
     call(new.resp, "SET", "second", "earlier")
+    call(other.resp, "SET", "timer", "running", "PX", 50)
+    await_value(other, "timer", None)
     call(other.resp, "SET", "second", "later")
     mirrors = [start_mirror(testbed, "to-new", other, new), start_mirror(testbed, "from-new", new, other)]
     await_value(new, "second", "later")
