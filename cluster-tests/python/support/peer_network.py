@@ -11,20 +11,20 @@ from support.cluster import Cluster, Node
 from support.processes import free_port
 
 
-def has_socket(node: Node, port: int) -> bool:
-    """Returns whether a node's process has a TCP socket with this local port."""
+def local_ports(node: Node) -> set[int]:
+    """Returns the local ports of the TCP sockets of a node's process."""
     # Another thread may stop the node meanwhile.
     if not (process := node.popen):
-        return False
+        return set()
 
-    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    names = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+    names = set()
     with contextlib.suppress(OSError):
         for descriptor in Path(f"/proc/{process.pid}/fd").iterdir():
             with contextlib.suppress(OSError):
-                if os.readlink(descriptor) in names:
-                    return True
-    return False
+                names.add(os.readlink(descriptor))
+
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    return {int(row[1].split(":")[1], 16) for row in rows if f"socket:[{row[9]}]" in names}
 
 
 class PeerNetwork:
@@ -33,6 +33,8 @@ class PeerNetwork:
     def __init__(self, cluster: Cluster) -> None:
         self.nodes = cluster.nodes
         self.connected = {node.id: threading.Event() for node in self.nodes}
+        # For each open connection, the caller's port and the nodes that are known to be its ends.
+        self.links: dict[socket.socket, tuple[int, list[Node]]] = {}
         self.heal()
         cluster.testbed.callback(self.heal)
 
@@ -47,6 +49,16 @@ class PeerNetwork:
 
     def isolate(self, node: Node) -> None:
         self.connected[node.id].clear()
+        self.find_isolated_callers()
+
+    def find_isolated_callers(self) -> None:
+        """Only a partition needs the callers. On a busy machine, finding all would make the handshakes time out."""
+        for node in self.nodes:
+            if not self.connected[node.id].is_set():
+                links, ports = list(self.links.values()), local_ports(node)
+                for port, ends in links:
+                    if port in ports and node not in ends:
+                        ends.append(node)
 
     def heal(self) -> None:
         for connected in self.connected.values():
@@ -59,12 +71,16 @@ class PeerNetwork:
                 threading.Thread(target=self.relay, args=(caller, port, target), daemon=True).start()
 
     def relay(self, caller: socket.socket, port: int, target: Node) -> None:
-        ends = [target, *(node for node in self.nodes if has_socket(node, port))]
+        ends = [target]
+        self.links[caller] = port, ends
+        self.find_isolated_callers()
+
         with caller, contextlib.suppress(OSError), socket.create_connection((HOST, target.peer)) as callee:
             back = threading.Thread(target=self.copy, args=(callee, caller, ends), daemon=True)
             back.start()
             self.copy(caller, callee, ends)
             back.join()
+        del self.links[caller]
 
     def copy(self, source: socket.socket, sink: socket.socket, ends: list[Node]) -> None:
         with contextlib.suppress(OSError):
