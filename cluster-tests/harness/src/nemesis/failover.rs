@@ -5,6 +5,7 @@
 //! the clients' history to requests, and checks their errors against those periods.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use quorate_checker::failover::{
@@ -115,8 +116,9 @@ impl FailoverLog {
         }
     }
 
-    /// Checks a history that is sorted by call time.
-    pub(super) fn check(&self, history: &[Operation]) -> anyhow::Result<Coverage> {
+    /// Checks a history that is sorted by call time. `demoted` are the nodes that have closed their Redis
+    /// connections because they were replaced as the Sentinel master.
+    pub(super) fn check(&self, history: &[Operation], demoted: &[u64]) -> anyhow::Result<Coverage> {
         let timeline = Timeline {
             nodes: self.nodes.clone(),
             impairments: self.impairments.iter().map(|(_, impairment)| *impairment).collect(),
@@ -124,7 +126,25 @@ impl FailoverLog {
             failover_ns: FAILOVER.as_nanos() as u64,
             recovery_ns: RECOVERY.as_nanos() as u64,
         };
-        Ok(timeline.check(&requests(history))?)
+
+        let mut requests = requests(history);
+        requests.retain(|request| !(demoted.contains(&request.node) && self.may_end_by_demotion(request)));
+        Ok(timeline.check(&requests)?)
+    }
+
+    /// Returns whether the node closed the request's connection, soon after a fault for which a Sentinel
+    /// master is replaced. The promise excludes that (`docs/concepts/guarantees.md#failover`).
+    fn may_end_by_demotion(&self, request: &ClientRequest) -> bool {
+        let since_ns = request.connected_ns.saturating_sub(RECOVERY.as_nanos() as u64);
+        let is_recent = |one: &Impairment| one.from_ns <= request.return_ns && since_ns <= one.to_ns;
+        let hinders_node = |one: &Impairment| match one.effect {
+            Effect::LinkFailure(from, to) | Effect::SlowLink(from, to) => [from, to].contains(&request.node),
+            Effect::Delay => true,
+            Effect::NodeFailure(_) | Effect::Exemption => false,
+        };
+
+        request.description.ends_with(&ErrorKind::UnexpectedEof.to_string())
+            && self.impairments.iter().any(|(_, one)| is_recent(one) && hinders_node(one))
     }
 
     fn add(&mut self, until_end_of: Option<u64>, effect: Effect, from_ns: u64) {
@@ -218,6 +238,33 @@ mod tests {
         // request.
         assert_eq!(effects(rate(5_000), (2, 1)), [Effect::SlowLink(2, 1)]);
         assert_eq!(effects(rate(150_000), (2, 1)), [Effect::Delay]);
+    }
+
+    #[test]
+    fn only_a_master_with_a_recent_fault_may_close_a_connection() {
+        const SECOND: u64 = 1_000_000_000;
+        const CLOSED: &str = "sent, no reply: unexpected end of file";
+        let is_allowed = |effect, to_s, demoted: &[u64], error: &str| {
+            let mut log = FailoverLog::new(Instant::now(), true);
+            log.impairments.push((None, Impairment { effect, from_ns: 0, to_ns: to_s * SECOND }));
+            let write = |call_s, outcome| Operation {
+                node: 1,
+                call_ns: call_s * SECOND,
+                return_ns: call_s * SECOND + 1,
+                outcome,
+                input: Input::Delete,
+                error: error.into(),
+                ..Operation::default()
+            };
+            log.check(&[write(19, Outcome::Ok), write(20, Outcome::Unknown)], demoted).is_ok()
+        };
+
+        let own_link = Effect::LinkFailure(2, 1);
+        assert!(is_allowed(own_link, 19, &[1], CLOSED));
+        assert!(!is_allowed(own_link, 19, &[2], CLOSED), "the node was not demoted");
+        assert!(!is_allowed(own_link, 10, &[1], CLOSED), "the fault is long over");
+        assert!(!is_allowed(Effect::LinkFailure(2, 3), 19, &[1], CLOSED), "the fault is elsewhere");
+        assert!(!is_allowed(own_link, 19, &[1], "UNKNOWN no response"), "the node has replied");
     }
 
     #[test]

@@ -26,6 +26,8 @@ use crate::list_txn_workload::{self, ListClients};
 use crate::report::{self, HISTORY, Report, Run};
 use crate::workload::{Mix, Protocol, RunningWorkload, Workload};
 
+/// A node logs this when it closes its standalone Redis connections.
+const DEMOTION_MESSAGE: &str = "replaced as the Sentinel master";
 /// How long a node may be down before its replicas are replaced. This is shorter than many faults, so that
 /// nodes return after they were replaced.
 const REPLACE_AFTER_MS: u64 = 3000;
@@ -286,7 +288,9 @@ async fn check_history(
     history.extend(running.finish(&nodes, KEYS).await?);
     history.sort_by_key(|op| op.call_ns);
 
-    let promise = failover.map(|log| log.check(&history)).transpose();
+    let mut demoted = cluster.ids();
+    demoted.retain(|&id| cluster.log_text(id).is_ok_and(|log| log.contains(DEMOTION_MESSAGE)));
+    let promise = failover.map(|log| log.check(&history, &demoted)).transpose();
     history.extend(read);
     history.sort_by_key(|op| op.call_ns);
 
