@@ -69,6 +69,10 @@ def fix_dependent_parameters(case):
             operation["init"] = 0
     if len({str(operation.get("ns", "default")) for operation in operations}) > 1:
         headers.pop("X-Quorate-Fence", None)
+    if "X-Quorate-Fence" not in headers:
+        drop_if_valid(case, headers, "X-Quorate-Fence-Namespace")
+    if query.get("shared") in ("", "true") and ("Idempotency-Key" in headers or {"values", "preview"} & set(query)):
+        del query["shared"]
     if "fill" not in query and case.operation.path.startswith(("/v1/kv/", "/v1/raw/")):
         query.pop("wait", None)
         query.pop("refresh", None)
@@ -77,6 +81,12 @@ def fix_dependent_parameters(case):
         query["for"] = "100ms"
         query.pop("after", None)
         headers.pop("Last-Event-ID", None)
+
+
+def drop_if_valid(case, parameters, name):
+    """Keeps the parameter in a request that must be refused, because it may be the only invalid part."""
+    if case.meta is None or case.meta.generation.mode.is_positive:
+        parameters.pop(name, None)
 
 
 def key_operations(body):
