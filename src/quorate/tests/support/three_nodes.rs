@@ -130,8 +130,12 @@ impl ThreeNodes {
         }
         self.await_local_replies(reads, &expected).await;
 
-        self.nodes.iter_mut().for_each(Process::kill);
-        self.nodes.iter_mut().for_each(Process::start_again);
+        for node in &mut self.nodes {
+            node.kill();
+        }
+        for node in &mut self.nodes {
+            node.start_again();
+        }
         self.ready().await;
         self.await_local_replies(reads, &expected).await;
     }
