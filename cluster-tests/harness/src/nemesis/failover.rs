@@ -139,8 +139,7 @@ impl FailoverLog {
         let is_recent = |one: &Impairment| one.from_ns <= request.return_ns && since_ns <= one.to_ns;
         let hinders_node = |one: &Impairment| match one.effect {
             Effect::LinkFailure(from, to) | Effect::SlowLink(from, to) => [from, to].contains(&request.node),
-            Effect::Delay => true,
-            Effect::NodeFailure(_) | Effect::Exemption => false,
+            Effect::NodeFailure(_) | Effect::Delay | Effect::Exemption => false,
         };
 
         request.description.ends_with(&ErrorKind::UnexpectedEof.to_string())
@@ -264,6 +263,7 @@ mod tests {
         assert!(!is_allowed(own_link, 19, &[2], CLOSED), "the node was not demoted");
         assert!(!is_allowed(own_link, 10, &[1], CLOSED), "the fault is long over");
         assert!(!is_allowed(Effect::LinkFailure(2, 3), 19, &[1], CLOSED), "the fault is elsewhere");
+        assert!(!is_allowed(Effect::Delay, 19, &[1], CLOSED), "a delay names no node");
         assert!(!is_allowed(own_link, 19, &[1], "UNKNOWN no response"), "the node has replied");
     }
 
