@@ -98,8 +98,13 @@ impl DirectiveReader {
     /// Reads lines of directives. `source` names them in messages.
     pub(super) fn read_text(&mut self, text: &[u8], source: &str) -> anyhow::Result<()> {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let position = format!("{source}:{}", index + 1);
+
+            // The text after it looks like a line of its own, but would become a comment or arguments.
+            if line.trim_ascii().contains(&b'\r') {
+                bail!("{position}: a carriage return has no line feed; save the file with LF or CRLF");
+            }
             if !line.trim_ascii().starts_with(b"#") {
-                let position = format!("{source}:{}", index + 1);
                 self.add(split(line, &position)?, position)?;
             }
         }

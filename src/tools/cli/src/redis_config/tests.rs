@@ -44,6 +44,16 @@ fn every_directive_has_one_row_and_maps_to_an_existing_setting() {
 }
 
 #[test]
+fn lone_carriage_return_hides_no_directive() {
+    for first in ["# The cache", "daemonize no", "port 6379"] {
+        let error = error(&format!("{first}\rrequirepass secret\r"), "");
+        assert!(error.starts_with("redis.conf:1: a carriage return"), "{error}");
+        assert!(!error.contains("secret"), "{error}");
+    }
+    assert_eq!(resp("# The cache\r\nport 7000\r\n"), resp("port 7000"));
+}
+
+#[test]
 fn directives_that_restrict_access_are_never_unnecessary() {
     let restricting = "requirepass user aclfile acl-pubsub-default rename-command protected-mode bind port unixsocketperm \
         unixsocketgroup tls-port tls-auth-clients tls-auth-clients-user tls-ca-cert-file tls-ca-cert-dir tls-protocols \
