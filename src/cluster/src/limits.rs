@@ -4,14 +4,14 @@ use std::time::Duration;
 
 pub use quorate_node::limits::REPORT_INTERVAL;
 
-/// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
+/// Initial interval at which a node queries its peers for the addresses of missing nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// If the namespace `default` does not evict, a node counts as evicting once the evictable keys of other
 /// namespaces exceed its data divided by this number.
 pub const EVICTING_NODE_DIVISOR: u64 = 4;
 
-/// Maximum interval at which a node queries its peers for the addresses of unreachable nodes.
+/// Maximum interval at which a node queries its peers for the addresses of missing nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// How long a node that starts at a new address searches for a running process with its id, in case its

@@ -2,11 +2,11 @@
 //! once, as Kubernetes pods do.
 //!
 //! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
-//! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
-//! known and reported addresses of that node, and one reachable node. The transport handshake ensures that
-//! only nodes of this cluster respond, and no process that a move has left behind. A response is trusted only
-//! for the sender's own address; the other addresses in it are hints for the next iteration. Once there is a
-//! quorum, each node writes its own addresses to the metadata.
+//! without knowing each other's addresses. So while a node is *missing* at its known address, this node
+//! queries its seeds, the known and reported addresses of that node, and one reachable node. The transport
+//! handshake ensures that only nodes of this cluster respond, and no process that a move has left behind. A
+//! response is trusted only for the sender's own address; the other addresses in it are hints for the next
+//! iteration. Once there is a quorum, each node writes its own addresses to the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
 use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::random;
-use quorate_transport::peer::{DirectoryMoves, Move};
+use quorate_transport::peer::{DirectoryMoves, Move, Route};
 
 use super::bootstrap::seed_addresses;
 use crate::admin::AdminClient;
@@ -43,7 +43,7 @@ pub(crate) struct DiscoveredAddresses {
     found: Addresses,
     /// The addresses in the metadata when it was last read.
     written: Addresses,
-    /// Second-hand addresses of unreachable nodes, to be queried in the next iteration.
+    /// Second-hand addresses of missing nodes, to be queried in the next iteration.
     hints: BTreeSet<String>,
 }
 
@@ -71,13 +71,13 @@ impl AddressDiscovery {
         Self { storage, metadata, admin, me, moved }
     }
 
-    /// Background task that runs address discovery while any node is unreachable.
+    /// Background task that runs address discovery while any node is missing.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = ADDRESS_DISCOVERY_INTERVAL;
         let mut changes = Changes::of(&self.storage, &self.metadata);
         loop {
             tokio::time::sleep(pause).await;
-            if self.storage.unreachable_peers().is_empty() {
+            if self.missing_peers().is_empty() {
                 pause = ADDRESS_DISCOVERY_INTERVAL;
                 changes.next().await;
             } else {
@@ -85,6 +85,35 @@ impl AddressDiscovery {
                 pause = (pause * 5 / 4).min(ADDRESS_DISCOVERY_INTERVAL_MAX);
             }
         }
+    }
+
+    /// Returns the known addresses of the peers that may have moved. A relay or a reverse connection also
+    /// reaches a peer whose known address is wrong, so such a peer counts if the metadata has another one.
+    fn missing_peers(&self) -> Addresses {
+        let metadata = self.metadata.get();
+        let is_disputed = |node: &NodeId, addr: &String| {
+            let record = metadata.as_ref().and_then(|metadata| metadata.nodes.get(node));
+            record.is_some_and(|record| record.peer != *addr)
+        };
+
+        let confirmed = self.confirmed_peers();
+        let mut missing = self.storage.peers();
+        missing.retain(|node, addr| {
+            !confirmed.contains_key(node)
+                && (!self.storage.transport.reaches(*node) || is_disputed(node, addr))
+        });
+        missing
+    }
+
+    /// Returns the peers to which this node is connected at their known addresses.
+    fn confirmed_peers(&self) -> Addresses {
+        let links = self.storage.transport.links();
+        let mut confirmed = self.storage.peers();
+        confirmed.retain(|node, _| {
+            self.storage.transport.reaches(*node)
+                && links.get(node).is_some_and(|link| link.route == Route::Direct)
+        });
+        confirmed
     }
 
     fn address_report(&self) -> AddressReport {
@@ -95,25 +124,21 @@ impl AddressDiscovery {
 
     async fn query_addresses(&self) {
         let request = AdminRequest::Addresses(self.address_report());
-        let reached: Vec<(NodeId, String)> = self
-            .storage
-            .peers()
-            .into_iter()
-            .filter(|(node, _)| self.storage.transport.reaches(*node))
-            .collect();
         let mut candidates = std::mem::take(&mut self.moved.lock().hints);
-        let unreached = self.storage.unreachable_peers();
+        let missing = self.missing_peers();
         // A node may have moved again since it was discovered, and written its new address to the metadata.
         if let Some(metadata) = self.metadata.get() {
-            candidates
-                .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
+            candidates.extend(missing.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
-        candidates.extend(unreached.into_values());
+        candidates.extend(missing.into_values());
         candidates.extend(seed_addresses(&self.storage).await);
-        candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
+        let confirmed = self.confirmed_peers();
+        candidates.retain(|addr| *addr != self.me.peer && !confirmed.values().any(|known| known == addr));
 
         // One reachable node, chosen at random, is queried too, because it may know the new addresses.
-        let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
+        let reached: Vec<NodeId> =
+            self.storage.peers().into_keys().filter(|&node| self.storage.transport.reaches(node)).collect();
+        let one = reached.get(random::below(reached.len())).copied();
         let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
         let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));
         let (one, there) = join(one, there).await;
@@ -129,10 +154,9 @@ impl AddressDiscovery {
         serde_json::from_value(report.ok()?).ok()
     }
 
-    /// Adopts the sender's own address if it is unreachable at the known one.
+    /// Adopts the sender's own address if it is missing at the known one.
     fn learn(&self, report: &AddressReport) {
-        if let (Some(was), Some(is)) =
-            (self.storage.unreachable_peers().get(&report.of), report.nodes.get(&report.of))
+        if let (Some(was), Some(is)) = (self.missing_peers().get(&report.of), report.nodes.get(&report.of))
             && was != is
         {
             tracing::info!(node = report.of, was, is, "a node's address has changed");
@@ -145,9 +169,9 @@ impl AddressDiscovery {
     }
 
     fn record_hints(&self, report: &AddressReport) {
-        let unreached = self.storage.unreachable_peers();
+        let missing = self.missing_peers();
         let elsewhere =
-            report.nodes.iter().filter(|(node, addr)| unreached.get(node).is_some_and(|was| was != *addr));
+            report.nodes.iter().filter(|(node, addr)| missing.get(node).is_some_and(|was| was != *addr));
         self.moved.lock().hints.extend(elsewhere.map(|(_, addr)| addr.clone()));
     }
 

@@ -24,6 +24,14 @@ async fn restart_at(cluster: &mut TestCluster, nodes: &[NodeId], addresses: &[St
     }
 }
 
+/// Changes the address of `peer` in the data directory of the stopped `node`.
+fn store_dead_address(cluster: &mut TestCluster, node: NodeId, peer: NodeId) {
+    let mut file = IdentityFile::open(&cluster.config(node).data_dir, node).unwrap();
+    let mut membership = file.identity.cluster.clone().unwrap();
+    membership.peers.insert(peer, DEAD_ADDR.to_owned());
+    file.set_cluster(membership).unwrap();
+}
+
 /// Waits until every node is ready and has every other's address, both in the metadata and on disk.
 async fn assert_all_know_all(cluster: &TestCluster) {
     for node in ALL {
@@ -77,6 +85,16 @@ async fn nodes_that_swap_addresses_are_not_confused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn stale_address_is_replaced_although_a_relay_reaches_the_node() {
+    // With this interval, node 1 has a relay to node 2 before it first looks for addresses.
+    let mut cluster = TestCluster::with(|config| config.heartbeat = 30).await;
+    cluster.stop(1).await;
+    store_dead_address(&mut cluster, 1, 2);
+    cluster.restart(1).await;
+    assert_all_know_all(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn outdated_metadata_does_not_replace_a_stored_address_after_a_restart() {
     let mut cluster = TestCluster::start().await;
     for node in ALL {
@@ -84,10 +102,7 @@ async fn outdated_metadata_does_not_replace_a_stored_address_after_a_restart() {
     }
 
     // Node 1 has discovered a new address of node 2, which the metadata does not have.
-    let mut file = IdentityFile::open(&cluster.config(1).data_dir, 1).unwrap();
-    let mut membership = file.identity.cluster.clone().unwrap();
-    membership.peers.insert(2, DEAD_ADDR.to_owned());
-    file.set_cluster(membership).unwrap();
+    store_dead_address(&mut cluster, 1, 2);
     cluster.restart(1).await;
     let control = &cluster.at(1).control;
     until("the metadata is loaded", || control.metadata.get().is_some()).await;
