@@ -6,7 +6,7 @@ use quorate_client::pem::{self, PemError};
 use quorate_runtime::random;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SerialNumber,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SerialNumber,
 };
 
 /// The validity period of a certificate, in seconds since the Unix epoch.
@@ -63,7 +63,7 @@ impl CertificateAuthority {
         // The CA signs node and client certificates, never other CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = params.self_signed(&key)?.pem();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
@@ -101,7 +101,7 @@ impl CertificateAuthority {
         purpose: CertificatePurpose,
         validity: Validity,
     ) -> Result<Issued, CaError> {
-        let key = KeyPair::generate()?.serialize_pem();
+        let key = new_key()?.serialize_pem();
         Ok(Issued { certificate: self.renew(&key, name, hosts, purpose, validity)?, key })
     }
 
@@ -130,6 +130,12 @@ impl CertificateAuthority {
         };
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
+}
+
+/// Generates a P-256 key. rcgen's default is P-384, for which ring has no fast code, and handshakes run on
+/// the event loop.
+fn new_key() -> Result<KeyPair, CaError> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
 fn key_pair(key: &str) -> Result<KeyPair, CaError> {
@@ -171,6 +177,15 @@ mod tests {
         let certificate = &Certificate::all(issued.certificate.as_bytes()).unwrap()[0];
         assert_eq!(certificate.issuer, "CN=CA");
         assert!(CertificateAuthority::open("nonsense", &first.key()).is_err());
+    }
+
+    #[test]
+    fn keys_are_p256() {
+        let authority = CertificateAuthority::new("CA", VALID).unwrap();
+        let issued = authority.issue("n", &[], CertificatePurpose::Node, VALID).unwrap();
+        for key in [authority.key(), issued.key] {
+            assert_eq!(key_pair(&key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+        }
     }
 
     #[test]
