@@ -146,21 +146,38 @@ fn record_in(received: Arc<Mutex<Received>>) -> Arc<dyn Handler> {
     }))
 }
 
-/// Makes numbered calls in several chains at once, and one chain of calls that are sent in fragments.
-async fn call_until(is_done: &Cell<bool>, caller: &Transport) {
-    let next = Cell::new(0_u64);
-    let chain = async |is_large| {
-        while !is_done.get() {
-            let result = if is_large {
-                caller.call_unordered(2, 0, vec![0; FRAGMENT_BYTES + 1].into(), LONG).await
-            } else {
-                let number = next.replace(next.get() + 1).to_le_bytes();
-                caller.call(2, Lane::Control, 0, Bytes::copy_from_slice(&number), LONG).await
-            };
-            result.unwrap();
-        }
-    };
-    join_all([true, false, false, false].map(chain)).await;
+/// Chains of calls to node 2, each of which makes one call at a time. The calls of the first chain are sent
+/// in fragments, and the others are numbered.
+#[derive(Default)]
+struct Chains {
+    completed: [Cell<u64>; 4],
+    is_done: Cell<bool>,
+}
+
+impl Chains {
+    async fn run(&self, caller: &Transport) {
+        let next = Cell::new(0_u64);
+        let chain = async |(at, completed): (usize, &Cell<u64>)| {
+            while !self.is_done.get() {
+                let result = if at == 0 {
+                    caller.call_unordered(2, 0, vec![0; FRAGMENT_BYTES + 1].into(), LONG).await
+                } else {
+                    let number = next.replace(next.get() + 1).to_le_bytes();
+                    caller.call(2, Lane::Control, 0, Bytes::copy_from_slice(&number), LONG).await
+                };
+                result.unwrap();
+                completed.update(|count| count + 1);
+            }
+        };
+        join_all(self.completed.iter().enumerate().map(chain)).await;
+    }
+
+    /// Waits until each chain has completed `count` further calls.
+    async fn advance(&self, count: u64) {
+        let targets = self.completed.each_ref().map(|completed| completed.get() + count);
+        until(|| self.completed.iter().zip(targets).all(|(completed, target)| completed.get() >= target))
+            .await;
+    }
 }
 
 async fn assert_rotation_loses_no_call(path: Path) {
@@ -171,12 +188,12 @@ async fn assert_rotation_loses_no_call(path: Path) {
         nodes.push(Node::start(id, &authorities[0], &authorities, handler).await);
     }
     let _firewalls = path.connect(&nodes).await;
-    let (nodes, caller) = (&nodes[..path.node_count()], &nodes[0].transport);
+    let (on_path, caller) = (&nodes[..path.node_count()], &nodes[0].transport);
 
-    let is_done = Cell::new(false);
+    let chains = Chains::default();
     let rotate = async {
         // Each certificate on the path replaces the connection, while a call on the old one is unfinished.
-        for node in nodes {
+        for node in on_path {
             let reload = async {
                 until(|| received.lock().unfinished.is_some() && received.lock().connection != 0).await;
                 let before = received.lock().connection;
@@ -188,17 +205,21 @@ async fn assert_rotation_loses_no_call(path: Path) {
             assert_eq!(tokio::join!(call(caller, 2, ""), reload).0, Ok("late".into()));
         }
 
-        for node in nodes {
+        // A replaced connection depends on the old CA until its last call has ended.
+        chains.advance(1).await;
+        for node in on_path {
             node.files.trust(&authorities[1..]);
             node.reload();
         }
-        let count = received.lock().numbers.len();
-        until(|| received.lock().numbers.len() > count + 20).await;
-        is_done.set(true);
+        chains.advance(7).await;
+        chains.is_done.set(true);
     };
-    tokio::join!(call_until(&is_done, caller), rotate);
+    tokio::join!(chains.run(caller), rotate);
 
     assert!(received.lock().numbers.is_sorted());
+    for node in &nodes {
+        node.transport.shutdown().await;
+    }
 }
 
 #[tokio::test]
@@ -267,7 +288,7 @@ async fn connection_stays_until_the_peer_accepts_the_new_certificate() {
     let two = Node::start(2, &authorities[0], &authorities[..1], record_in(Arc::clone(&received))).await;
     introduce(&one.transport, 2, &two.transport);
 
-    let is_done = Cell::new(false);
+    let chains = Chains::default();
     let rotate = async {
         until(|| received.lock().connection != 0).await;
         let before = received.lock().connection;
@@ -279,7 +300,7 @@ async fn connection_stays_until_the_peer_accepts_the_new_certificate() {
         two.files.trust(&authorities);
         two.reload();
         until(|| received.lock().connection != before).await;
-        is_done.set(true);
+        chains.is_done.set(true);
     };
-    tokio::join!(call_until(&is_done, &one.transport), rotate);
+    tokio::join!(chains.run(&one.transport), rotate);
 }
