@@ -50,10 +50,11 @@ report_steps() {
     printf '\n== all %d steps passed in %d s\n' "$steps_run" "$SECONDS"
 }
 
-# Prints the names of the tests outside the default tier that .ci/run runs: the slow ones, and those of the guarantees.
+# Prints the names of the tests outside the default tier that .ci/run runs: those of the guarantees, and the slow ones. The
+# server's other slow tests do not fit into its time, so every .ci/full runs them.
 merge_gate_tests() {
     local name names
-    git grep -h -A3 '#\[ignore = "slow' -- '*.rs' | grep -oP '\bfn \K\w+'
+    git grep -h -A3 '#\[ignore = "slow' -- '*.rs' ':!src/quorate/tests' | grep -oP '\bfn \K\w+'
     names=$(grep '^|' docs/concepts/guarantees.md | grep -oP '\x60\K[a-z]+(_[a-z0-9]+){3,}(?=\x60)')
     for name in $names; do
         git grep --quiet "fn $name(" -- '*.rs' || { echo "guarantees.md names $name, which is not a test" >&2; return 1; }
