@@ -46,7 +46,7 @@ Any other error means that it was not.
 | Error | Cause | Action |
 |---|---|---|
 | Closed connection | Standalone port: no majority confirmed the write within the request timeout. | Reconnect. A retry can apply the write twice. |
-| `UNKNOWN` | Cluster port: no majority confirmed the write within the request timeout. Both ports: a command was applied in part, or its reply is too large. | Read the key, or retry if the command is idempotent. |
+| `UNKNOWN` | Cluster port: no majority confirmed the write within the request timeout. Both ports: a command was applied in part, or its reply is too large. | Retry if the command is idempotent. A read shows only what has been applied so far. |
 | `CLUSTERDOWN` | Cluster port: the key's group has no leader. | Retry. |
 | `TRYAGAIN` | Cluster port: the slot is migrating, or the request timed out before it was applied. | Retry. |
 | `LOADING` | The node is not ready. The standalone port also sends it in place of `CLUSTERDOWN` and `TRYAGAIN`. | Retry, or use another node. |

@@ -235,7 +235,7 @@ pub(super) const DIRECTIVES: &[Row] = &[
     ignored(
         "busy-reply-threshold lua-time-limit",
         &["5000"],
-        "it does not limit scripts; set QUORATE_SCRIPT_TIMEOUT",
+        "scripts have a fixed limit of 3 s; split a longer one",
     ),
     ignored("slowlog-max-len commandlog-slow-execution-max-len", &["128"], NEEDS_CONFIG_SET),
     ignored("latency-monitor-threshold", &["0"], NEEDS_CONFIG_SET),
