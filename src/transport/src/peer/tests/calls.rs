@@ -1,5 +1,7 @@
 //! Transport tests of calls without failures.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::net::TcpListener;
 
 use super::super::frame::FrameKind;
-use super::super::{CallError, Lane, TransportStats};
+use super::super::{CallError, Lane, Responder, TransportStats};
 use super::harness::*;
 use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX};
 
@@ -45,7 +47,14 @@ async fn calls_on_one_lane_arrive_in_the_order_they_were_made() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_calls_are_not_lost_or_mixed_up() {
-    let (one, two) = pair(echo()).await;
+    // `frames_in` would also count the echoes that a link sends while its responses are slow.
+    static HANDLED: AtomicU64 = AtomicU64::new(0);
+    let handler = FnHandler(|_, _, body, responder: Responder| {
+        HANDLED.fetch_add(1, Ordering::Relaxed);
+        responder.send(body);
+    });
+    let (one, two) = pair(Arc::new(handler)).await;
+
     let calls = (0..10_000u32).map(|n| {
         let one = one.clone();
         tokio::spawn(async move {
@@ -56,8 +65,9 @@ async fn concurrent_calls_are_not_lost_or_mixed_up() {
     for call in join_all(calls).await {
         call.unwrap();
     }
-    let TransportStats { frames_in, writes, .. } = two.stats();
-    assert_eq!(frames_in, 10_000);
+
+    assert_eq!(HANDLED.load(Ordering::Relaxed), 10_000);
+    let TransportStats { writes, .. } = two.stats();
     assert!(writes < 10_000, "{writes} writes: responses are coalesced");
 }
 
