@@ -192,6 +192,9 @@ impl Membership {
         let id = operation.id.clone();
         self.operations.spawn(&operation, async move {
             let result = membership.execute_change(&replica, change, &id).await;
+            if result.is_ok() && group != META_GROUP {
+                membership.publish_change(group, change).await.map_err(partly_applied)?;
+            }
             if let Some(manual) = manual {
                 let end = |metadata: &mut ClusterMetadata| {
                     Ok(MetadataChange::write_if(manual.end(metadata, &result), ()))
@@ -314,15 +317,10 @@ impl Membership {
             // A voter of the meta group only becomes a learner, because every node needs a replica of the
             // cluster metadata.
             GroupChange::RemoveVoter(_) if replica.id() == META_GROUP => {
-                return replica.members().demote(node).await;
+                replica.members().demote(node).await?
             }
             GroupChange::RemoveVoter(_) => replica.members().remove_voter(node).await?,
             GroupChange::RemoveLearner(_) => replica.members().remove_learner(node).await?,
-        }
-
-        self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
-        if !change.adds() {
-            self.admin.notify_removed(node, replica.id()).await;
         }
         Ok(())
     }
@@ -344,20 +342,22 @@ impl Membership {
         }
     }
 
-    async fn record_replica(&self, group: GroupId, change: GroupChange) -> Result<()> {
-        self.metadata
-            .update(|metadata| {
-                let Some(replicas) = metadata.groups.get_mut(&group) else {
-                    return Ok(MetadataChange::Keep(()));
-                };
-                let changed = if change.adds() {
-                    replicas.insert(change.node())
-                } else {
-                    replicas.remove(&change.node())
-                };
-                Ok(MetadataChange::write_if(changed, ()))
-            })
-            .await
+    /// Records a committed change of a data group in the metadata, and notifies a node that it has removed.
+    async fn publish_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let node = change.node();
+        let record = |metadata: &mut ClusterMetadata| {
+            let Some(replicas) = metadata.groups.get_mut(&group) else {
+                return Ok(MetadataChange::Keep(()));
+            };
+            let changed = if change.adds() { replicas.insert(node) } else { replicas.remove(&node) };
+            Ok(MetadataChange::write_if(changed, ()))
+        };
+        self.metadata.update(record).await?;
+
+        if !change.adds() {
+            self.admin.notify_removed(node, group).await;
+        }
+        Ok(())
     }
 
     /// Updates the metadata where it disagrees with the Raft membership of a group that this node leads. This

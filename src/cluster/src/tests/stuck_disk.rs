@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_api::error::{ErrorKind, Result};
+use quorate_api::error::{ErrorKind, Outcome, Result};
 use quorate_api::types::{OperationKind, OperationState};
 use quorate_config::Config;
 use quorate_group::{Batch, ChangeError};
+use quorate_node::limits::META_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::{GroupId, NodeId};
 use tokio::time::Instant;
@@ -105,6 +106,26 @@ fn removing_the_stuck_one_of_two_voters_resumes_writes() {
     append_entry(&mut cluster);
     change(&mut cluster, 1, GroupChange::RemoveVoter(2)).unwrap();
     cluster.write(0, "after").unwrap();
+}
+
+/// The data group commits the removal, but the meta group needs the stuck node to record it.
+#[test]
+fn removal_that_cannot_be_recorded_fails_with_the_error_of_the_meta_group() {
+    let mut cluster = start(3, one_group);
+    assert_eq!(change(&mut cluster, META_GROUP, GroupChange::RemoveVoter(3)), Ok(OperationState::Done));
+    let removal = GroupChange::RemoveVoter(2);
+    let started = cluster.at(0, |node| async move { node.membership().change_group(1, removal).await });
+    let id = started.unwrap().id;
+
+    // The disk recovers in time for the operation to record its failure.
+    stick_disk(&mut cluster, 2);
+    cluster.drive(META_TIMEOUT + META_TIMEOUT / 2);
+    cluster.nodes[1].is_disk_stuck = false;
+
+    let ended = cluster.at(0, |node| async move { node.operations().wait(&id, Instant::now() + LONG).await });
+    let error = ended.unwrap().error.unwrap();
+    assert_eq!((error.kind, error.outcome), (ErrorKind::Timeout, Some(Outcome::Unknown)), "{error}");
+    assert_eq!(voters(&cluster.nodes, 1), [1, 3]);
 }
 
 #[test]
