@@ -97,7 +97,7 @@ def run_go_client(clients, system, options, timeout_s):
 def with_discovery(clients, system):
     options = ["-warmup", f"{WARMUP_S}s", "-duration", f"{clients.duration_s}s"]
     row = json.loads(run_go_client(clients, system, options, clients.duration_s + OVERRUN_S_MAX))
-    return {**metrics(clients, row["per_second"], row["p50_ms"], row["p99_ms"]), "slow_percent": row["slow_percent"]}
+    return {**metrics(clients, row["per_second"], row["p50_ms"], row["p99_ms"]), "hedge_percent": row["hedge_percent"]}
 
 
 def metrics(clients, per_second, p50_ms, p99_ms):

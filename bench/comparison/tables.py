@@ -110,9 +110,7 @@ def scaling_tables(record):
         loaded(CPU.title, "cpu_us", ".0f"),
         loaded("CPU time in % of the sum of the servers' limits", "limit_percent", ".0f"),
         *(loaded(f"Latency in ms, {name}", f"{name}_ms", ".1f") for name in pauses.QUANTILES),
-        loaded(
-            "% of calls slower than the hedge delay, an upper limit for those that were hedged", "slow_percent", ".2f"
-        ),
+        loaded("% of the client's attempts that were hedges", "hedge_percent", ".2f"),
         loaded("Frames between nodes per request", "frames", ".2f"),
         loaded("Log entries per request", "entries", ".3f"),
         loaded("Expired keys per request", "expired", ".2f"),

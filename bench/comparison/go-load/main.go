@@ -16,6 +16,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/quorate"
@@ -23,10 +24,6 @@ import (
 
 // The fraction of calls that are writes.
 const writeShare = 0.1
-
-// A hedge is a further attempt that the client sends when a call has had no response. By default, that takes
-// at least this long, so only a slower call can have had one.
-const hedgeDelayMs = 80
 
 // The heap is small, so with Go's default of 100 the collector would take CPU time that the servers need.
 const garbagePercent = 800
@@ -41,6 +38,17 @@ var (
 	duration  = flag.Duration("duration", 2*time.Second, "the time of the measurement")
 )
 
+// attemptCounts counts a client's attempts. A hedge is a further attempt that it sends while a call's earlier ones
+// are silent.
+type attemptCounts struct{ all, hedges atomic.Int64 }
+
+func (c *attemptCounts) add(attempt quorate.Attempt) {
+	c.all.Add(1)
+	if attempt.Kind == quorate.AttemptHedge {
+		c.hedges.Add(1)
+	}
+}
+
 func main() {
 	flag.Parse()
 	if *version {
@@ -49,7 +57,8 @@ func main() {
 	}
 	debug.SetGCPercent(garbagePercent)
 
-	client, err := quorate.New(quorate.Options{Endpoints: flag.Args(), Discovery: true})
+	var attempts attemptCounts
+	client, err := quorate.New(quorate.Options{Endpoints: flag.Args(), Discovery: true, OnAttempt: attempts.add})
 	check(err)
 	defer client.Close()
 
@@ -58,7 +67,11 @@ func main() {
 		writeEveryKey(client, value)
 		return
 	}
-	check(json.NewEncoder(os.Stdout).Encode(measure(client, value)))
+
+	results := measure(client, value)
+	// This includes the warm-up, in which the client must adapt its hedge delay to the load.
+	results["hedge_percent"] = 100 * float64(attempts.hedges.Load()) / float64(attempts.all.Load())
+	check(json.NewEncoder(os.Stdout).Encode(results))
 }
 
 func writeEveryKey(client *quorate.Client, value string) {
@@ -106,12 +119,10 @@ func measure(client *quorate.Client, value string) map[string]float64 {
 		log.Fatalf("no call ended within %v", *duration)
 	}
 	sort.Float64s(latenciesMs)
-	slow := count - sort.SearchFloat64s(latenciesMs, hedgeDelayMs)
 	return map[string]float64{
-		"per_second":   float64(count) / duration.Seconds(),
-		"p50_ms":       latenciesMs[count/2],
-		"p99_ms":       latenciesMs[count*99/100],
-		"slow_percent": 100 * float64(slow) / float64(count),
+		"per_second": float64(count) / duration.Seconds(),
+		"p50_ms":     latenciesMs[count/2],
+		"p99_ms":     latenciesMs[count*99/100],
 	}
 }
 
