@@ -15,10 +15,12 @@ bootstrap: true
 clusterName: ""
 
 # The highest cluster version to which the cluster may rise. Set it to the present version during an upgrade, so that the
-# image can be rolled back after the last pod too. Changing it restarts the pods. Default: no limit.
+# image can be rolled back after the last pod too. Changing it restarts the pods. 5 opts in to the unreleased version,
+# whose data is covered by no promise. Default: the image's latest released version, which is 4.
 clusterVersionMax: null
 
-# Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair`.
+# Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair` or for an upgrade
+# with a full stop.
 maintenance: false
 
 # Helm refuses an upgrade that would restart a ready pod while another is down, or that lowers `replicas` while no pod is

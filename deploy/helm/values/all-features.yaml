@@ -2,7 +2,7 @@
 replicas: 5
 bootstrap: false
 clusterName: sessions-eu
-clusterVersionMax: 3
+clusterVersionMax: 4
 image: {repository: registry.example/quorate, tag: "0.1"}
 imagePullSecrets: [{name: registry}]
 storage: {className: ssd}
