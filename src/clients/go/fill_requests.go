@@ -121,7 +121,7 @@ func (c *Client) sendFillBatch(ctx context.Context, ops []Op, errs []error) {
 			}
 		}
 
-		// An older node, or a lower limit on the size of a request, refuses only the batch.
+		// A final refusal may concern only the batch, such as its size, or its path at a proxy.
 		var refusal *Error
 		if !errors.As(err, &refusal) || refusal.transient || refusal.Status == 0 {
 			if err != nil {

@@ -49,8 +49,6 @@ const (
 	gatherMax = time.Millisecond
 	// sharedReadsMax limits the reads of one shared request.
 	sharedReadsMax = 128
-	// sharingPause is how long reads go alone after a node has refused a shared request with 400, as an older one does.
-	sharingPause = time.Minute
 
 	// probeInterval is the least time between two background probes of an avoided endpoint, and before the first.
 	probeInterval = time.Second

@@ -23,7 +23,7 @@ const (
 	headerIdempotency = "Idempotency-Key"
 
 	headerFenceNamespace = "X-Quorate-Fence-Namespace"
-	// headerCancelledWait lacks the usual prefix, because an older node refuses unknown headers that have it.
+	// headerCancelledWait marks the release that follows a cancelled wait. The API names it without the usual prefix.
 	headerCancelledWait = "Quorate-Cancelled-Wait"
 )
 

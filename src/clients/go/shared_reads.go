@@ -12,7 +12,6 @@ import (
 	"errors"
 	"net/http"
 	"sync"
-	"time"
 )
 
 // sharedReads has the reads of a client that are in flight or gathering.
@@ -21,8 +20,6 @@ type sharedReads struct {
 	mutex sync.Mutex
 	// lanes has no lane without a request in flight.
 	lanes map[laneKey]*lane
-	// pausedUntil is set when a node has not understood a shared request.
-	pausedUntil time.Time
 }
 
 // laneKey is what the reads of one request have in common.
@@ -135,7 +132,7 @@ func (c *Client) enterLane(r *reader) (*lane, *sharedRequest) {
 		l = &lane{key: key}
 		s.lanes[key] = l
 	}
-	if l.gathering == nil && (l.inFlight < readsBeforeSharing || r.start.Before(s.pausedUntil)) {
+	if l.gathering == nil && l.inFlight < readsBeforeSharing {
 		l.inFlight++
 		return l, nil
 	}
@@ -231,7 +228,7 @@ func (c *Client) sendShared(ctx context.Context, readers []*reader, inquiries ch
 
 	response, err := c.start(ctx, batch, times)
 	if err != nil {
-		c.failShared(readers, err)
+		failShared(readers, err)
 		return
 	}
 
@@ -246,21 +243,15 @@ func (c *Client) sendShared(ctx context.Context, readers []*reader, inquiries ch
 
 // failShared passes on a failure that the call has retried for as long as it could. Any other may concern only the
 // batch, so the readers go alone.
-func (c *Client) failShared(readers []*reader, err error) {
+func failShared(readers []*reader, err error) {
 	var failure *Error
-	if !errors.As(err, &failure) {
+	if !errors.As(err, &failure) || !failure.transient {
 		return
 	}
 
-	if failure.transient {
-		for _, r := range readers {
-			own := *failure
-			r.shared.err = &own
-		}
-	} else if failure.Status == http.StatusBadRequest {
-		c.sharedReads.mutex.Lock()
-		defer c.sharedReads.mutex.Unlock()
-		c.sharedReads.pausedUntil = c.system.now().Add(sharingPause)
+	for _, r := range readers {
+		own := *failure
+		r.shared.err = &own
 	}
 }
 

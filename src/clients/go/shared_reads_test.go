@@ -47,6 +47,8 @@ func newSharing(t *testing.T, options Options, batches ...http.HandlerFunc) *sha
 			staySilent(w, r)
 		case key == "forbidden":
 			refuse(403, ErrForbidden, "")(w, r)
+		case key == "invalid":
+			refuse(400, ErrBadRequest, "")(w, r)
 		case r.URL.Query().Has("fill"):
 			missAndLease(w, r)
 		default:
@@ -227,16 +229,15 @@ func TestCallerOfASharedRequestEndsWithItsLatestRefusal(t *testing.T) {
 	equal(t, "the long read", <-long, "b")
 }
 
-func TestSharingPausesForAMinuteAfterA400(t *testing.T) {
-	s := newSharing(t, Options{}, refuse(400, ErrBadRequest, ""))
-	first, second := s.gather(background, "a"), s.gather(background, "b")
+func TestRefusedRequestGivesEachReadItsOwnResultAndSharingContinues(t *testing.T) {
+	s := newSharing(t, Options{}, refuse(400, ErrBadRequest, ""), echo)
+	first, second := s.gather(background, "a"), s.gather(background, "invalid")
 	s.advanceTo(gatherMax)
-	equal(t, "the refused reads", []string{<-first, <-second}, []string{"alone", "alone"})
+	equal(t, "the refused reads", []string{<-first, <-second}, []string{"alone", "bad-request"})
 
-	s.advanceTo(sharingPause)
-	equal(t, "a read during the pause", <-s.begin(background, "a"), "alone")
-	s.advanceTo(gatherMax + sharingPause)
-	s.gather(background, "a")
+	first, second = s.gather(background, "a"), s.gather(background, "b")
+	s.advanceTo(2 * gatherMax)
+	equal(t, "the next reads", <-first+<-second, "ab")
 }
 
 func TestLoadRequestsItsLeaseAfterASharedMiss(t *testing.T) {

@@ -120,11 +120,11 @@ async def expect_requests_for_single_keys(s: Scenario, endpoint: Endpoint) -> No
 
 
 @for_each_http_client
-async def test_older_node_gets_the_requests_for_single_keys(s: Scenario) -> None:
-    async def lack_the_route(request: Request) -> Response:
+async def test_keys_are_loaded_alone_if_a_proxy_refuses_the_route(s: Scenario) -> None:
+    async def refuse_the_route(request: Request) -> Response:
         return problem(404, "not-found") if request.path == "/v1/fills" else await forward(request)
 
-    await expect_requests_for_single_keys(s, await s.endpoint(lack_the_route))
+    await expect_requests_for_single_keys(s, await s.endpoint(refuse_the_route))
 
 
 @for_each_http_client

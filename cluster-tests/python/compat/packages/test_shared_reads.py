@@ -435,7 +435,7 @@ async def test_transient_refusal_is_retried_whole(s: Scenario) -> None:
     equal(set(keys_of(shared(endpoint))) & set(keys_alone(endpoint)), set(), "the keys that were also read alone")
 
 
-async def shares_after_a_refusal(s: Scenario, refusal: Response) -> bool:
+async def expect_sharing_after_a_refusal(s: Scenario, refusal: Response) -> None:
     async def refuse_shared(request: Request) -> Response:
         return refusal if request.is_shared else await slowly(request)
 
@@ -448,14 +448,14 @@ async def shares_after_a_refusal(s: Scenario, refusal: Response) -> bool:
 
     endpoint.attempts.clear()
     equal(await values_of(start_reads(a, keys)), keys)
-    return bool(shared(endpoint))
+    assert shared(endpoint), "the client has stopped sharing"
 
 
 @for_each_sharing_client
-async def test_400_of_an_older_node_stops_the_sharing(s: Scenario) -> None:
-    assert not await shares_after_a_refusal(s, problem(400, "bad-request")), "the client still shares"
+async def test_400_sends_only_its_own_reads_alone(s: Scenario) -> None:
+    await expect_sharing_after_a_refusal(s, problem(400, "bad-request"))
 
 
 @for_each_sharing_client
-async def test_other_refusal_sends_only_its_own_reads_alone(s: Scenario) -> None:
-    assert await shares_after_a_refusal(s, Response(413)), "the client has stopped sharing"
+async def test_413_sends_only_its_own_reads_alone(s: Scenario) -> None:
+    await expect_sharing_after_a_refusal(s, Response(413))

@@ -330,15 +330,21 @@ test("batched fills are repeated after a transient failure, and each keeps its f
   assert.deepEqual(node.requests.slice(3).map(({ url }) => url.split("?")[0]), ["/v1/fills", "/v1/kv/default/k"]);
 });
 
-test("batched fills are halved after a 413, and go alone to a node that lacks the route", async (t) => {
+test("batched fills are halved after a 413", async (t) => {
   const seen = [];
-  const refuse = (operations) => (operations.length > 2 ? { status: 413 } : refusal(404, "not-found"));
-  const step = (response) => (response.req.method === "PUT" ? response.end("{}") : batches(seen, refuse)(response));
-  const node = await serve(t, batches([], missed), batches([], granted), step);
+  const store = (operations) => (operations.length > 2 ? { status: 413 } : results({ status: 200 }, { status: 200 }));
+  const node = await serve(t, batches([], missed), batches([], granted), batches(seen, store));
 
   assert.deepEqual(await connect(t, [node]).getOrLoadMany(names(4), loadAll), loadAll(names(4)));
   assert.deepEqual(sizes(seen), [4, 2, 2]);
-  assert.deepEqual(node.requests.flatMap(({ headers }) => headers["x-quorate-fill"] ?? []), Array(4).fill("7"));
+});
+
+test("a refused batch of fills fails the load, and its leases are released", async (t) => {
+  const refusals = [refusal(403, "forbidden"), results({ status: 200 }, { status: 200 })];
+  const node = await serve(t, batches([], missed), batches([], granted), ...refusals);
+
+  await assert.rejects(connect(t, [node]).getOrLoadMany(names(2), loadAll), { type: "forbidden" });
+  assert.deepEqual(node.requests.slice(2).map(({ url }) => url.split("?")[0]), ["/v1/fills", "/v1/fills"]);
 });
 
 test("getOrLoadMany fails open only for the keys that are unavailable", async (t) => {

@@ -27,19 +27,21 @@ const methods = ({ requests }) => requests.map(({ head }) => head.split(" ")[0])
 /** @type {(...items: object[]) => string} */
 const results = (...items) => JSON.stringify({ results: items });
 
-test("after a 400, reads go alone for a minute", async (t) => {
+test("after a 400, each read gets the result of its own GET, and later reads share again", async (t) => {
   const { simulation, read } = paused(t);
+  const [valid, invalid] = read(2);
+  const badRequest = JSON.stringify({ status: 400, type: "/problems/bad-request" });
+  await simulation.runUntil(0);
+  simulation.requests[0].respond(400, badRequest);
+  await simulation.runUntil(0);
+  simulation.requests[1].respond(200, JSON.stringify(HIT));
+  simulation.requests[2].respond(400, badRequest);
+  await simulation.runUntil(0);
+  assert.deepEqual([valid.value.value, invalid.error.type], [1, "bad-request"]);
+
   read(2);
   await simulation.runUntil(0);
-  simulation.faults = {};
-  simulation.requests[0].respond(400, "{}");
-
-  for (const time of [59_999, 60_000]) {
-    await simulation.runUntil(time);
-    read(2);
-  }
-  await simulation.runUntil(60_000);
-  assert.deepEqual(methods(simulation), ["POST", "GET", "GET", "GET", "GET", "POST"]);
+  assert.deepEqual(methods(simulation), ["POST", "GET", "GET", "POST"]);
 });
 
 test("only reads with the same token share a request, and each runs the token function once", async (t) => {

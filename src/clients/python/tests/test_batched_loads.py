@@ -124,7 +124,7 @@ class ScriptedTests(ScriptedTestCase):
             result = await self.load_with("ab", set=[DROP, [OK, NO_LEADER], [NO_LEADER, ENDED]])
         self.assertEqual(result, (["loaded"] * 2, ["get", "acquire", "set", "set", "set"]))
 
-    async def test_fills_go_alone_to_a_node_without_the_route(self) -> None:
+    async def test_fills_go_alone_if_a_proxy_refuses_the_route(self) -> None:
         _, requests = await self.load_with("ab", set=[{"status": 404}])
         self.assertEqual(sorted(requests[3:]), ["PUT /v1/kv/default/a", "PUT /v1/kv/default/b"])
 

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import re
-import time
 import uuid
 from typing import Any
 from unittest import mock
@@ -141,14 +140,18 @@ class ScriptedTests(ScriptedTestCase):
             *found, error = await values(await self.connect(endpoint), "ab\ud800")
             self.assertEqual((found, type(error)), (["a", "b"], UnicodeEncodeError))
 
-    async def test_only_a_400_stops_sharing_and_only_for_a_minute(self) -> None:
-        for status, batches in [(400, [1, 1, 2]), (413, [1, 2, 3])]:
-            endpoint = await self.endpoint(lambda request: {"status": status} if request.operations else echo(request))
+    async def test_refused_request_gives_each_read_its_own_result_and_sharing_continues(self) -> None:
+        def respond(request: Received, status: int) -> Any:
+            if request.operations:
+                return {"status": status}
+            return {"status": 400, "type": "/problems/bad-request"} if request.route.endswith("b") else echo(request)
+
+        for status in (400, 413):
+            endpoint = await self.endpoint(lambda request: respond(request, status))
             client = await self.connect(endpoint)
-            for seconds, expected in zip([0, 50, 61], batches):
-                with mock.patch("quorate._http.shared_reads.monotonic", lambda: time.monotonic() + seconds):
-                    self.assertEqual(await values(client, "ab"), ["a", "b"])
-                self.assertEqual(endpoint.routes().count(BATCH), expected)
+            for batches in (1, 2):
+                value, error = await values(client, "ab")
+                self.assertEqual((value, error.type, endpoint.routes().count(BATCH)), ("a", "bad-request", batches))
 
     async def test_request_is_retried_and_hedged_as_a_whole(self) -> None:
         for failure in (DROP, {"status": 503}, b"{", [MISS], SILENCE):

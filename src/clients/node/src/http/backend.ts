@@ -2,7 +2,7 @@
 // right to do that, and which a fill token identifies. The fill is the write that stores the value with that token.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Backend, Claim, Fill, LeaseRequests, LockWait, Lookup, Reader } from "../backend.js";
+import type { Backend, Claim, Fill, LockWait, Lookup, Reader } from "../backend.js";
 import { Breaker } from "../breaker.js";
 import { CacheUnavailable, full, ProblemError, unavailable } from "../errors.js";
 import { parseJson, stringifyJson } from "../json.js";
@@ -30,17 +30,6 @@ type GetResult = OperationResult<{ op: "get"; key: string }>;
  */
 export class HttpBackend implements Backend {
   readonly #breaker = new Breaker(() => this.#loading(this.#checkReadiness()));
-
-  /** The steps of one lease. Their errors have not passed `#loading` yet. */
-  readonly #alone: LeaseRequests = {
-    renewLease: (key, token, leaseMs) => this.#sendWithToken("PATCH", key, token, { op: "touch", ttl_ms: leaseMs }),
-    releaseLease: (key, token) => this.#sendWithToken("DELETE", key, token),
-    fill: (key, token, { data, ttlMs, tags }) => {
-      const value = data ? (parseJson(data.toString()) as Body) : { absent: true };
-      const body = { ...value, ttl_ms: ttlMs, tags: tags.length > 0 ? tags : undefined };
-      return this.#sendWithToken("PUT", key, token, body);
-    },
-  };
 
   constructor(private readonly dispatcher: Dispatcher, private readonly reads: Reads) {}
 
@@ -72,15 +61,17 @@ export class HttpBackend implements Backend {
   }
 
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
-    return this.#loading(this.#alone.renewLease(key, token, leaseMs));
+    return this.#loading(this.#sendWithToken("PATCH", key, token, { op: "touch", ttl_ms: leaseMs }));
   }
 
   releaseLease(key: string, token: string): Promise<unknown> {
-    return this.#loading(this.#alone.releaseLease(key, token));
+    return this.#loading(this.#sendWithToken("DELETE", key, token));
   }
 
-  fill(key: string, token: string, fill: Fill): Promise<boolean> {
-    return this.#loading(this.#alone.fill(key, token, fill));
+  fill(key: string, token: string, { data, ttlMs, tags }: Fill): Promise<boolean> {
+    const value = data ? (parseJson(data.toString()) as Body) : { absent: true };
+    const body = { ...value, ttl_ms: ttlMs, tags: tags.length > 0 ? tags : undefined };
+    return this.#loading(this.#sendWithToken("PUT", key, token, body));
   }
 
   async acquireLock({ name, owner, ttlMs, ended }: Claim, { deadline, keepsPlace }: LockWait): Promise<bigint | null> {
@@ -147,7 +138,7 @@ export class HttpBackend implements Backend {
     }
     if (!latest || needed.size === 0) return lookups;
 
-    const requests = new FillBatches(this.dispatcher, this.#alone, (request) => this.#loading(request));
+    const requests = new FillBatches(this.dispatcher, (request) => this.#loading(request));
     for (const [key, result] of await requests.acquire([...needed.keys()], leaseMs, call, latest)) {
       const { lease, fill } = result.body;
       if (result.status === INSUFFICIENT_STORAGE) lookups.set(key, problemError(result, undefined));

@@ -19,10 +19,8 @@ type Encoded = { key: string; json: string };
 
 /** An operation with a fill token. */
 interface Step extends Encoded {
-  /** Sends the request for one key instead. */
-  sendAlone(): Promise<boolean>;
   /** Reports whether the token was still valid. */
-  resolve(isValid: boolean | Promise<boolean>): void;
+  resolve(isValid: boolean): void;
   reject(error: unknown): void;
 }
 
@@ -32,10 +30,9 @@ export class FillBatches implements LeaseRequests {
   /** A renewal or a release that waited in the queue could come too late. */
   readonly #urgent = new Gathering<Step>((steps) => this.#sendAll(steps, { isExempt: true }));
 
-  /** `alone` sends the requests for one key. `observe` converts the error of a request, and reports its end. */
+  /** `observe` converts the error of a request, and reports its end. */
   constructor(
     private readonly dispatcher: Dispatcher,
-    private readonly alone: LeaseRequests,
     private readonly observe: <T>(request: Promise<T>) => Promise<T>,
   ) {}
 
@@ -59,16 +56,15 @@ export class FillBatches implements LeaseRequests {
 
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
     const operation = this.#operation("renew", key, `"fill":${token},"ttl_ms":${leaseMs}`);
-    return this.#add(this.#urgent, operation, () => this.alone.renewLease(key, token, leaseMs));
+    return this.#add(this.#urgent, operation);
   }
 
   releaseLease(key: string, token: string): Promise<boolean> {
     const operation = this.#operation("release", key, `"fill":${token}`);
-    return this.#add(this.#urgent, operation, () => this.alone.releaseLease(key, token).then(Boolean));
+    return this.#add(this.#urgent, operation);
   }
 
-  fill(key: string, token: string, fill: Fill): Promise<boolean> {
-    const { data, ttlMs, tags } = fill;
+  fill(key: string, token: string, { data, ttlMs, tags }: Fill): Promise<boolean> {
     let fields = `"fill":${token}`;
     if (ttlMs !== undefined) fields += `,"ttl_ms":${ttlMs}`;
     if (tags.length > 0) fields += `,"tags":${JSON.stringify(tags)}`;
@@ -76,7 +72,7 @@ export class FillBatches implements LeaseRequests {
     if (data) fields += `,${data.toString("utf8", 1, data.length - 1)}`;
 
     const operation = this.#operation(data ? "set" : "absent", key, fields);
-    return this.#add(this.#fills, operation, () => this.alone.fill(key, token, fill));
+    return this.#add(this.#fills, operation);
   }
 
   /** `fields` is JSON text without braces. A fill token is a number of 64 bits there, which must keep its digits. */
@@ -84,8 +80,8 @@ export class FillBatches implements LeaseRequests {
     return { key, json: `{"op":"${op}","ns":${JSON.stringify(this.dispatcher.namespace)},${keyJson(key)},${fields}}` };
   }
 
-  #add(gathering: Gathering<Step>, { key, json }: Encoded, sendAlone: Step["sendAlone"]): Promise<boolean> {
-    return this.observe(new Promise((resolve, reject) => gathering.add({ key, json, sendAlone, resolve, reject })));
+  #add(gathering: Gathering<Step>, { key, json }: Encoded): Promise<boolean> {
+    return this.observe(new Promise((resolve, reject) => gathering.add({ key, json, resolve, reject })));
   }
 
   /** The batches go concurrently, because a lease is no longer renewed while its fill waits. */
@@ -121,9 +117,7 @@ export class FillBatches implements LeaseRequests {
     }
     for (const [index, step] of steps.entries()) {
       const result = results[index] ?? refusal;
-      // A retry or a hedge may have reached an older node, which lacks the route.
-      if (!isFinal(results[index]) && isFinal(refusal)) step.resolve(step.sendAlone());
-      else if (result) settle(step, result);
+      if (result) settle(step, result);
       else step.reject(failure);
     }
   }

@@ -15,8 +15,6 @@ import type { Key, ReadOptions } from "./types.js";
 import { checkedKey, keyJson } from "./values.js";
 
 const SHARED_READS_MAX = 128;
-/** How long reads go alone after a 400, with which an older node refuses `shared=true`. */
-const SHARING_PAUSE_MS = 60_000;
 
 /** A response to a `GET`, or the result of a shared read, which has no headers. */
 export type ReadReply = { response: Result & { endpoint: Endpoint }; outcome: Reply["outcome"] };
@@ -36,13 +34,10 @@ interface Read {
 
 export class Reads {
   readonly #gathering = new Gathering<Read>((reads) => this.#send(reads));
-  #sharesFrom: number;
   /** When the first read of the current turn began to wait. */
   #gathersSince: number | undefined;
 
-  constructor(private readonly dispatcher: Dispatcher, isSharing: boolean) {
-    this.#sharesFrom = isSharing ? -Infinity : Infinity;
-  }
+  constructor(private readonly dispatcher: Dispatcher, private readonly isSharing: boolean) {}
 
   /** Returns what a `GET` of the key would return. An invalid key throws at once. */
   get(given: Key, consistency: Read["consistency"], limits: Limits): Promise<ReadReply> {
@@ -55,8 +50,7 @@ export class Reads {
   #start(key: Read["key"], consistency: Read["consistency"], limits: Limits, token: Read["token"]): Promise<ReadReply> {
     return new Promise((resolve, reject) => {
       const read: Read = { key, consistency, limits, token, services: undefined, resolve, reject };
-      // The deadline shows when the call began, which saves reading the clock.
-      if (limits.deadline - limits.timeoutMs < this.#sharesFrom) return this.#sendAlone(read, limits);
+      if (!this.isSharing) return this.#sendAlone(read, limits);
 
       this.#gathersSince ??= performance.now();
       this.#gathering.add(read);
@@ -133,8 +127,8 @@ export class Reads {
     const { status, body, endpoint } = reply.response;
     // The call has retried this refusal for as long as each read would have.
     if (isTransient(status, problemType(reply.response))) return request.fail();
-    if (status === 400) this.#sharesFrom = performance.now() + SHARING_PAUSE_MS;
 
+    // Any other refusal may be caused by one of the reads, so each is sent alone and gets its own result.
     const hasResults = isSuccess(reply.response) && body.results?.length === reads.length;
     const waiting = request.end();
     for (const [index, read] of reads.entries()) {

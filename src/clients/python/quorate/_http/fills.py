@@ -1,7 +1,7 @@
 """The requests of the fill leases of many keys, in batches. `leases` has the same requests for one key.
 
 Each function returns one reply for each key. The reply None means that the batch has not decided the key, which then
-needs a request of its own. That is so for every key at a node or a proxy that refuses `/v1/fills`.
+needs a request of its own. That is so for every key behind a proxy that refuses `/v1/fills`.
 """
 
 from collections.abc import Mapping, Sequence

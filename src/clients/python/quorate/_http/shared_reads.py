@@ -10,7 +10,6 @@ and a task that blocks the loop in that turn cannot use up their time before any
 import asyncio
 import copy
 import json
-import math
 from collections.abc import Hashable
 from time import monotonic
 from typing import NamedTuple
@@ -28,7 +27,6 @@ from .transport import Transport
 
 _READS_MAX = 128
 _LONE_READS_MAX = 10  # After this many reads without company, the next one does not wait for the end of its turn.
-_PAUSE_SECONDS = 60  # A node that does not know shared reads stops them for this long.
 
 
 class Shared(NamedTuple):
@@ -55,7 +53,6 @@ class SharedReads:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._open: dict[Hashable, _Group] = {}  # The groups that can be joined, by what their reads have in common.
-        self._paused_until = -math.inf
         self._lone_reads = 0  # The latest reads in a row that have found no other call.
 
     def admits_read(self) -> bool:
@@ -64,7 +61,7 @@ class SharedReads:
         Gathering costs a turn of the loop, which would slow down a program that makes one call after another.
         """
         self._lone_reads = 0 if self._open or self._transport.budget.has_calls() else self._lone_reads + 1
-        return self._lone_reads <= _LONE_READS_MAX and monotonic() >= self._paused_until
+        return self._lone_reads <= _LONE_READS_MAX
 
     async def get(self, key: Key, timeout: Duration | None, consistency: Consistency | None) -> Entry | None:
         token, deadline, endpoint, entry = await self.read(key, timeout, api.consistency_query(consistency))
@@ -124,10 +121,9 @@ class SharedReads:
                 if not (result := group.reads[position][1]).done():
                     result.set_result(Shared(token, deadline, endpoint, entry))
         except Error as error:
+            # A final refusal may be caused by one of the reads, so each is sent alone and gets its own result.
             if isinstance(error, TransientRefusal) or not isinstance(error, Refused):
                 failure = error
-            elif error.status == 400:
-                self._paused_until = monotonic() + _PAUSE_SECONDS
         finally:
             if failure is None and monotonic() >= deadline:
                 failure = Timeout("the time was up when the node requested to send the read again, alone")
