@@ -126,7 +126,7 @@ async fn send_batch(
         let request = ApiRequest::new(Method::POST, "/v1/fills").routing_key(operations[0].key.as_bytes());
         match call_batch(client, &operations[0].prepare(request.json(&body)), operations.len()).await {
             Ok(results) => return results,
-            // An older node, or a lower limit on the size of a request, refuses only the batch.
+            // A final refusal may concern only the batch, such as its size, or its path at a proxy.
             Err(ClientError::Rejected(problem)) if !problem.is_transient() => {}
             Err(error) => return vec![Err(error); operations.len()],
         }

@@ -104,7 +104,7 @@ async fn batch_of_leases_is_neither_repeated_nor_hedged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_node_gets_a_request_for_each_key() {
+async fn fills_go_alone_if_a_proxy_refuses_the_route() {
     let (cache, nodes) = start(|_| refuse(404, "not-found", "not_applied"));
     load_first(&cache, 2).await;
     assert_eq!(lease_traffic(&nodes)[2..], ["PUT", "PUT"]);

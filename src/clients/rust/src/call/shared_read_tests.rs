@@ -36,6 +36,7 @@ impl Busy {
             Method::POST => batch(sent.number - IN_FLIGHT_BEFORE_SHARING, sent),
             _ if sent.path.contains("blocker") => Reply::Silence,
             _ if sent.path.contains("forbidden") => refuse(403, "forbidden", "not_applied"),
+            _ if sent.path.contains("invalid") => refuse(400, "bad-request", "not_applied"),
             _ if sent.path.contains("fill=") => refuse(404, "miss", "not_applied").with("x-quorate-fill", 7),
             _ => respond(200, r#"{"value":"alone","version":1}"#),
         });
@@ -225,13 +226,16 @@ async fn caller_ends_with_the_latest_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sharing_pauses_for_a_minute_after_a_400() {
-    let busy = Busy::start(&["a"], |_, _| refuse(400, "bad-request", "not_applied")).await;
-    for pause_ms in [59_999, 1, 0] {
-        assert_eq!(get_all(&busy.client, &["x", "y"]).await, ["alone", "alone"]);
-        sleep(MS * pause_ms).await;
-    }
-    assert_eq!(busy.timeline(), "a@1x2 a@1 a@1 a@60000 a@60000 a@60002x2 a@60002 a@60002");
+async fn refused_request_gives_each_read_its_own_result_and_sharing_continues() {
+    let busy = Busy::start(&["a"], |number, sent| match number {
+        0 => refuse(400, "bad-request", "not_applied"),
+        _ => echo(number, sent),
+    })
+    .await;
+
+    assert_eq!(get_all(&busy.client, &["x", "invalid"]).await, ["alone", "bad-request"]);
+    assert_eq!(get_all(&busy.client, &["x", "y"]).await, ["x", "y"]);
+    assert_eq!(busy.timeline(), "a@1x2 a@1 a@1 a@2x2");
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,8 +36,6 @@ pub(super) const IN_FLIGHT_BEFORE_SHARING: usize = 2;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// The most reads in one request.
 const READS_MAX: usize = 128;
-/// How long reads go alone after a node has refused a shared request with 400, as an older one does.
-const SHARING_PAUSE: Duration = Duration::from_secs(60);
 
 /// A hit or a miss.
 pub(crate) struct Served {
@@ -58,7 +56,6 @@ struct State {
     lanes: BTreeMap<LaneKey, Lane>,
     /// The number of gatherings so far, from which each gets its id.
     gatherings: u64,
-    paused_until: Option<Instant>,
 }
 
 impl fmt::Debug for State {
@@ -202,14 +199,11 @@ impl Client {
         };
 
         let mut state = self.shared.reads.0.lock();
-        let State { lanes, gatherings, paused_until } = &mut *state;
+        let State { lanes, gatherings } = &mut *state;
         let lane = lanes.entry(key.clone()).or_default();
         let goes_alone = match &lane.gathering {
             Some(gathering) => gathering.runtime != Handle::current().id(),
-            None => {
-                lane.in_flight < IN_FLIGHT_BEFORE_SHARING
-                    || paused_until.is_some_and(|until| Instant::now() < until)
-            }
+            None => lane.in_flight < IN_FLIGHT_BEFORE_SHARING,
         };
         if goes_alone {
             lane.in_flight += 1;
@@ -296,15 +290,13 @@ impl Client {
                     }
                 }
             }
-            // The call has retried for as long as it could. Any other failure may concern only the batch.
+            // The call has retried for as long as it could.
             Err(error) if error.is_temporary() => {
                 for reader in &mut readers {
                     reader.end(Err(error.clone()));
                 }
             }
-            Err(ClientError::Rejected(problem)) if problem.status == 400 => {
-                self.shared.reads.0.lock().paused_until = Some(after(SHARING_PAUSE));
-            }
+            // Any other failure may concern only the batch or one of its reads, so each read is sent alone.
             Err(_) => {}
         }
     }
