@@ -7,6 +7,7 @@ the rivals, which are the systems that Quorate is compared with.
 
 import base64
 import json
+import os
 import re
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -21,6 +22,8 @@ FSYNC = "Valkey, 1 server, fsync"
 NO_PERSISTENCE = "Valkey, 1 server, no disk"
 MASTER_NAME = "quorate"
 KEYS_PER_MGET = 1000
+# The newest cluster version, even if it is not released. An older build needs its own in this variable.
+CLUSTER_VERSION: str = os.environ.get("QUORATE_CLUSTER_VERSION_MAX", "5")
 FSYNC_ALWAYS = ("--appendonly", "yes", "--appendfsync", "always")
 
 
@@ -143,7 +146,7 @@ class Quorate(System):
             host = machine.address
             command = (
                 f"{self.configuration.program} serve --id {node} --data-dir data --seeds {seeds}"
-                f" --bootstrap-expect {len(self.hosts)}"
+                f" --bootstrap-expect {len(self.hosts)} --cluster-version-max {CLUSTER_VERSION}"
                 f" --http {host}:{self.HTTP_PORT} --peer {host}:{self.PEER_PORT} --resp {host}:{self.RESP_PORT}"
                 f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes --protected-mode no"
             )

@@ -50,6 +50,7 @@ def prepare(directory, binary):
         "TMPDIR": str(directory),
         "LANG": "C.UTF-8",
         "PYTHONUNBUFFERED": "1",
+        "QUORATE_CLUSTER_VERSION_MAX": os.environ["NEWEST_VERSION"],
         "REPOSITORY": str(Path(__file__).resolve().parents[3]),
     }
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from docs import pages
-from support import ROOT
+from support import NEWEST_VERSION, ROOT
 from support.cluster import Testbed
 from support.prerequisites import require, server_binary
 from support.processes import DIE_WITH_PARENT, run
@@ -40,7 +40,7 @@ def environment(module_testbed):
     for name in ("python3", "ruby", "php"):
         if shutil.which("apt-get") and Path("/usr/bin", name).exists():
             (module_testbed.directory / name).symlink_to(Path("/usr/bin", name))
-    return {"PATH": f"{module_testbed.directory}:{os.environ['PATH']}"}
+    return {"PATH": f"{module_testbed.directory}:{os.environ['PATH']}", "NEWEST_VERSION": str(NEWEST_VERSION)}
 
 
 def execute(page, binary, environment):

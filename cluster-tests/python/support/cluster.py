@@ -8,7 +8,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from support import HOST
+from support import HOST, NEWEST_VERSION
 from support.prerequisites import redis_server, server_binary
 from support.processes import WAIT_SECONDS_MAX, Process, free_port, is_listening, run
 from support.resp import Connection, ReplyError
@@ -84,6 +84,8 @@ class Node(Process):
         command += ["--resp-cluster", f"{HOST}:{self.resp_cluster}"]
         # The node stops at once on SIGTERM, instead of serving on for a while.
         super().__init__(cluster.testbed, name, *command, env={"QUORATE_SHUTDOWN_DELAY": 0})
+        if cluster.opts_in:
+            self.env["QUORATE_CLUSTER_VERSION_MAX"] = NEWEST_VERSION
 
     def request(self, method, path, body=None, headers=()):
         """Sends an HTTP request. Returns the status and the body, decoded if it is JSON."""
@@ -143,7 +145,10 @@ class Node(Process):
 
 
 class Cluster:
-    """Nodes on loopback. Rebalancing is off by default, so that leaders stay where a test puts them."""
+    """Nodes on loopback. Rebalancing is off by default, so that leaders stay where a test puts them.
+
+    With `opts_in`, they allow the newest cluster version, which an older binary does not know.
+    """
 
     def __init__(
         self,
@@ -155,6 +160,7 @@ class Cluster:
         rebalance=False,
         name="node",
         binary=None,
+        opts_in=True,
         tls=None,
         token=None,
         timeout_s=WAIT_SECONDS_MAX,
@@ -162,6 +168,7 @@ class Cluster:
         self.testbed = testbed
         self.name = name
         self.binary = binary or server_binary()
+        self.opts_in = opts_in
         self.tls = tls
         self.token = token
         self.timeout_s = timeout_s

@@ -25,11 +25,8 @@ use std::fs;
 use std::path::PathBuf;
 
 pub use messages::sample;
-use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
+use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION, RELEASED_VERSION};
 pub use serde_json::{Value, json};
-
-/// The version of the latest release.
-pub const RELEASED_VERSION: u16 = 4;
 
 const RULE: &str = "The rule for changes is in CONTRIBUTING.md#changing-a-format.";
 /// The most differences that a failure lists. One change of the state machine can affect every case.

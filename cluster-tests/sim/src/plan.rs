@@ -227,6 +227,9 @@ pub struct Plan {
     /// Whether the cluster starts at the previous version. Most restarted processes no longer hold it back,
     /// so it rises at some point during the faults.
     pub raises_version: bool,
+    /// Whether the nodes keep the default of `--cluster-version-max`, unless the version is to rise.
+    /// Otherwise they allow the newest version.
+    pub keeps_released_version: bool,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
     /// The interval between snapshots, in seconds.
@@ -316,6 +319,7 @@ impl Plan {
             timing_ms: one_of(random, &[[100, 300, 500], [100, 300, 500], [20, 100, 200], [30, 100, 400]]),
             other_timing_ms: None,
             raises_version: seed.stream("raises version").random_bool(0.3),
+            keeps_released_version: seed.stream("keeps released version").random_bool(0.2),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),

@@ -4,8 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+mod gates;
+
+pub use gates::{Gate, GatePurpose};
+
 /// The version of this build, which is the newest [`ClusterVersion`] that it knows.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
+/// The newest version whose formats and behaviour are frozen. A cluster goes beyond it only if its operator
+/// opts in.
+pub const RELEASED_VERSION: u16 = 4;
 
 /// Selects the peer messages, the stored formats and the behaviour of commands that a cluster uses. It only
 /// rises.
@@ -22,10 +29,23 @@ impl ClusterVersion {
     pub const V3: Self = Self(3);
     /// The third release.
     pub const V4: Self = Self(4);
-    /// The version before this build's, at which it runs during a rolling upgrade.
+    /// The newest release, up to which a cluster rises by default.
+    pub const RELEASED: Self = Self(RELEASED_VERSION);
+    /// The version before this build's. It is the oldest at which the build runs.
     pub const PREVIOUS: Self = Self(PROTOCOL_VERSION - 1);
     /// The version of this build.
     pub const NEWEST: Self = Self(PROTOCOL_VERSION);
+
+    /// Returns every version that has been released, oldest first.
+    pub fn all_released() -> impl DoubleEndedIterator<Item = Self> {
+        [Self::V1].into_iter().chain((Self::V3.0..=RELEASED_VERSION).map(Self))
+    }
+
+    /// Returns whether the change behind `gate` is in effect at this version.
+    #[inline]
+    pub const fn has(self, gate: Gate) -> bool {
+        self.0 >= gate.since.0
+    }
 
     /// Returns whether this is the default. A message omits it then, as a build of version 3 does.
     pub fn is_default(&self) -> bool {
@@ -82,5 +102,10 @@ mod tests {
             }
         }
         assert!(known.into_iter().eq([3, 1].into_iter().chain(4..=PROTOCOL_VERSION)));
+    }
+
+    #[test]
+    fn build_runs_at_the_released_version() {
+        assert!((ClusterVersion::PREVIOUS..=ClusterVersion::NEWEST).contains(&ClusterVersion::RELEASED));
     }
 }

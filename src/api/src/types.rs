@@ -54,7 +54,8 @@ pub struct ClusterView {
     /// Absent if the responding node's build has no cluster version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<u16>,
-    /// The members that keep the cluster version from rising. Empty unless a rise is possible but held back.
+    /// The members that keep the cluster version from rising. Empty unless it is below the latest release,
+    /// or below a version to which some node has opted in.
     #[serde(default)]
     pub version_held_by: Vec<VersionHold>,
 }
@@ -199,7 +200,7 @@ pub struct Event {
     pub at_ms: UnixTime,
     /// The node that observed it.
     pub node: NodeId,
-    /// `election`, `node`, `membership`, `health`, `operation`, `repair` or `settings`.
+    /// `election`, `node`, `membership`, `health`, `operation`, `repair`, `settings` or `version`.
     pub kind: String,
     /// A sentence that describes it.
     pub text: String,
@@ -460,6 +461,9 @@ pub struct NodeView {
     pub state: NodeState,
     /// The node's software version; empty if it is unreachable.
     pub version: String,
+    /// The abbreviated hash of the commit from which the node was built. Absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// The version of the node's protocol towards other nodes. For an unreachable node, it is known only if
     /// it is the reason why the responding node is refused.
     pub protocol_version: Option<u16>,
@@ -568,6 +572,14 @@ impl NodeView {
     /// Returns whether the node is reachable, regardless of other problems.
     pub fn is_up(&self) -> bool {
         !matches!(self.state, NodeState::Admitted | NodeState::Down)
+    }
+
+    /// Returns the version with the commit, as `quorate version` prints them: `0.1.0 (51aa4a1f4c2e)`.
+    pub fn build(&self) -> String {
+        match &self.commit {
+            Some(commit) => format!("{} ({commit})", self.version),
+            None => self.version.clone(),
+        }
     }
 
     /// Returns the view of a node for which only its membership record is known.

@@ -1,4 +1,4 @@
-//! Raises the cluster version once all members run a newer build (`docs/design/storage.md#formats`).
+//! Raises the cluster version once all members allow a newer one (`docs/design/storage.md#formats`).
 //!
 //! The leader of the meta group does so in two steps. First every member durably stops accepting older
 //! builds. Only then does the metadata rise, so no older build can ever receive what the new version writes.
@@ -35,40 +35,67 @@ impl VersionRise {
     pub(crate) async fn run(self) {
         let mut changed = self.metadata.subscribe();
         let mut streak = FailureStreak::default();
+        let mut has_warned = false;
         loop {
             let failures = Failures::default();
-            if let Some(metadata) = self.metadata.get() {
-                match adopt(&self.storage, metadata.cluster_version) {
-                    Ok(()) if metadata.cluster_version == ClusterVersion::NEWEST => return,
-                    Ok(()) => {}
-                    Err(error) => failures.add("recording the cluster version", format!("{error:#}")),
-                }
-
-                if metadata.cluster_version < ClusterVersion::NEWEST && self.storage.leads(META_GROUP) {
-                    failures.attempt("raising the cluster version".to_owned(), self.raise(&metadata)).await;
-                }
-            }
+            let metadata = self.metadata.get();
+            let is_pending = match &metadata {
+                Some(metadata) => self.follow(metadata, &failures).await,
+                None => true,
+            };
             streak.record(failures);
 
+            let target = self.target();
+            if target > ClusterVersion::RELEASED && !std::mem::replace(&mut has_warned, true) {
+                warn_unreleased(target);
+            }
+            if !is_pending && target == ClusterVersion::NEWEST {
+                return;
+            }
+
+            // With nothing to retry, only new metadata can give this task work.
             tokio::select! {
                 biased;
                 _ = changed.changed() => {}
-                () = self.storage.activity.next_iteration(RECONCILE_INTERVAL) => {}
+                () = self.storage.activity.next_iteration(RECONCILE_INTERVAL), if is_pending => {}
             }
         }
     }
 
-    /// Raises the version to this build's, unless a member holds it back.
-    async fn raise(&self, metadata: &ClusterMetadata) -> Result<()> {
-        let version = ClusterVersion::NEWEST;
+    /// Returns the version at which this node runs, or to which it lets its cluster rise.
+    fn target(&self) -> ClusterVersion {
+        self.storage.own_config.cluster_version_max.max(self.storage.cluster_version())
+    }
 
-        // After a conversion or a recovery, only the metadata is behind.
-        if self.storage.cluster_version() == version {
-            return self.metadata.modify(|metadata| metadata.cluster_version = version).await;
+    /// Adopts the metadata's version and, at the leader of the meta group, tries to raise it. Returns whether
+    /// anything is left to do.
+    async fn follow(&self, metadata: &ClusterMetadata, failures: &Failures) -> bool {
+        let adopted = adopt(&self.storage, metadata.cluster_version);
+        if let Err(error) = &adopted {
+            failures.add("recording the cluster version", format!("{error:#}"));
         }
 
+        let is_behind = metadata.cluster_version < self.target();
+        if is_behind && self.storage.leads(META_GROUP) {
+            failures.attempt("raising the cluster version".to_owned(), self.raise(metadata)).await;
+        }
+        is_behind || adopted.is_err()
+    }
+
+    /// Raises the metadata's version towards [`Self::target`], unless a member holds it back.
+    async fn raise(&self, metadata: &ClusterMetadata) -> Result<()> {
+        // After a conversion or a recovery, only the metadata is behind.
+        let reached = self.storage.cluster_version();
+        if metadata.cluster_version < reached {
+            let catch_up = |latest: &mut ClusterMetadata| {
+                latest.cluster_version = latest.cluster_version.max(reached);
+            };
+            return self.metadata.modify(catch_up).await;
+        }
+
+        let version = self.storage.own_config.cluster_version_max;
         let members = members_of(metadata);
-        if !self.are_all_willing(&members).await {
+        if !self.are_all_willing(&members, version).await {
             return Ok(());
         }
 
@@ -92,17 +119,24 @@ impl VersionRise {
         Ok(())
     }
 
-    async fn are_all_willing(&self, members: &BTreeSet<NodeId>) -> bool {
+    async fn are_all_willing(&self, members: &BTreeSet<NodeId>, version: ClusterVersion) -> bool {
         // What this node knows already saves the queries.
-        let is_held_here = self.storage.own_config.cluster_version_max < ClusterVersion::NEWEST;
-        if is_held_here || !members.iter().all(|&node| self.storage.is_alive(node)) {
+        if !members.iter().all(|&node| self.storage.is_alive(node)) {
             return false;
         }
 
         let nodes = members.iter().copied().collect();
         let views = self.admin.call_nodes::<NodeView>(nodes, &AdminRequest::Node, VIEW_TIMEOUT).await;
-        views.len() == members.len() && views.values().all(|view| hold_of(view).is_none())
+        views.len() == members.len() && views.values().all(|view| hold_of(view, version).is_none())
     }
+}
+
+fn warn_unreleased(version: ClusterVersion) {
+    tracing::warn!(
+        "cluster version {version} is not released, so no promise covers this node's data: another build may \
+         refuse it, or lose acknowledged writes. Keep data that matters in a cluster that has never run with \
+         --cluster-version-max {version}"
+    );
 }
 
 /// Takes the first step of a rise on this node: from now on, no build before `version` opens its data
@@ -130,21 +164,33 @@ pub(crate) fn adopt(storage: &Storage, version: ClusterVersion) -> anyhow::Resul
     recorded
 }
 
-/// Returns the members that keep a cluster from rising to this build's version.
-pub(crate) fn holds(metadata: &ClusterMetadata, nodes: &[NodeView]) -> Vec<VersionHold> {
+/// Returns the members that keep a cluster at `version` from rising to the latest release, or to a newer
+/// version to which one of its nodes has opted in.
+pub(crate) fn holds(
+    version: ClusterVersion,
+    metadata: &ClusterMetadata,
+    nodes: &[NodeView],
+) -> Vec<VersionHold> {
+    let running = nodes.iter().filter(|view| view.is_up());
+    let allowed = running.filter_map(|view| view.cluster_version_max.or(view.protocol_version));
+    let target = allowed.map(ClusterVersion).fold(ClusterVersion::RELEASED, Ord::max);
+    let target = target.min(ClusterVersion::NEWEST);
+    if version >= target {
+        return Vec::new();
+    }
+
     let members = members_of(metadata);
-    let of_members = nodes.iter().filter(|view| members.contains(&view.id));
-    of_members.filter_map(|view| Some(VersionHold { node: view.id, reason: hold_of(view)? })).collect()
+    let hold = |view: &NodeView| Some(VersionHold { node: view.id, reason: hold_of(view, target)? });
+    nodes.iter().filter(|view| members.contains(&view.id)).filter_map(hold).collect()
 }
 
-fn hold_of(view: &NodeView) -> Option<String> {
-    let newest = ClusterVersion::NEWEST.0;
-    if view.protocol_version.is_some_and(|version| version < newest) {
+fn hold_of(view: &NodeView, target: ClusterVersion) -> Option<String> {
+    if view.protocol_version.is_some_and(|version| version < target.0) {
         Some("it runs an older build".to_owned())
     } else if view.state == NodeState::Down {
         Some("it is not connected".to_owned())
     } else {
-        let version_max = view.cluster_version_max.filter(|version| *version < newest)?;
+        let version_max = view.cluster_version_max.filter(|version| *version < target.0)?;
         Some(format!("its --cluster-version-max is {version_max}"))
     }
 }

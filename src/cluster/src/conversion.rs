@@ -1,10 +1,10 @@
 //! Converts a data directory whose cluster version is too old for this build to run at
-//! (`docs/design/storage.md#conversion`). It goes straight to the build's version, so the whole cluster must
-//! have stopped.
+//! (`docs/design/storage.md#conversion`). It goes straight to [`TARGET`] without the consent of the other
+//! members, so the whole cluster must have stopped.
 //!
 //! 1. A copy of the directory is converted and read whole. If that fails, the original is refused unchanged.
-//! 2. The format in `node.json` rises, so that older builds refuse the directory.
-//! 3. The log and the snapshots are converted in place, one file at a time.
+//! 2. For version 1, the format in `node.json` rises, so that its build refuses the directory.
+//! 3. For version 1, the log and the snapshots are converted in place, one file at a time.
 //! 4. The cluster version in `node.json` rises.
 //!
 //! After a crash, the next start begins again at step 1 or at step 3.
@@ -39,6 +39,9 @@ use crate::recovery::OfflineNode;
 use crate::recovery::lost_wal::boot_id;
 use crate::start::{log_options, snapshot_limits};
 
+/// The version at which a conversion ends. It is always a released one, and the cluster rises from it as
+/// usual.
+const TARGET: ClusterVersion = ClusterVersion::PREVIOUS;
 /// The subdirectory that has the copy during step 1.
 const TRIAL: &str = "conversion-trial";
 
@@ -48,21 +51,15 @@ pub(crate) async fn convert(
     net: Net,
     mut file: IdentityFile,
 ) -> anyhow::Result<IdentityFile> {
-    // Such a directory has no data, and may yet join a cluster of the previous version.
+    // Such a directory has no data.
     if file.identity.cluster.is_none() {
-        file.raise_cluster_version(ClusterVersion::PREVIOUS)?;
+        file.raise_cluster_version(TARGET)?;
         return Ok(file);
     }
 
-    let has_begun = file.identity.format_version == ClusterVersion::NEWEST;
-    ensure!(
-        has_begun || config.cluster_version_max == ClusterVersion::NEWEST,
-        "the data directory has format {}, and its conversion to version {} cannot be rolled back, but \
-         --cluster-version-max is {}; take a backup with the old build, and remove that setting",
-        file.identity.cluster_version,
-        ClusterVersion::NEWEST,
-        config.cluster_version_max
-    );
+    // At version 3, a higher format is the first step of a rise, and the cluster may still be running.
+    let NodeIdentity { format_version, cluster_version, .. } = file.identity;
+    let has_begun = cluster_version == ClusterVersion::V1 && format_version != ClusterVersion::V1;
     if !has_begun && config.accepts_peers {
         refuse_older_peers(config, net, &file.identity).await?;
     }
@@ -71,7 +68,7 @@ pub(crate) async fn convert(
     let runtime = Handle::current();
     let converted = blocking::run(move || {
         let (dir, from) = (&config.data_dir, file.identity.cluster_version);
-        tracing::info!(%from, to = %ClusterVersion::NEWEST, "converting the data directory");
+        tracing::info!(%from, to = %TARGET, "converting the data directory");
 
         // Version 1 locks only its log, so this is what excludes a process of that build.
         ensure!(SharedLog::exists(&dir.join("log"))?, "the log of {} is missing", dir.display());
@@ -115,8 +112,8 @@ async fn outlast_old_requests(remembered: ClusterTime) {
     }
 }
 
-/// Fails if a peer or a seed still runs an older build. Its cluster can serve with this node rolled back, but
-/// never again with a converted one.
+/// Fails if a peer or a seed still runs an older build, even one that knows [`TARGET`]. Its cluster may have
+/// members that could not read what a converted node writes.
 async fn refuse_older_peers(config: &Config, net: Net, identity: &NodeIdentity) -> anyhow::Result<()> {
     let listen = (config.peer.ip(), 0).into();
     let heartbeat = Duration::from_millis(config.heartbeat);
@@ -187,7 +184,7 @@ async fn replay_all(node: &OfflineNode) -> anyhow::Result<ClusterTime> {
 
         // The group's first new entry expires the old idempotency records.
         let mut first = BatchBuilder::new();
-        first.set_cluster_version(ClusterVersion::NEWEST);
+        first.set_cluster_version(TARGET);
         map.apply(&first.finish(map.time_ms(), map.wall_ms()))?;
         remembered = remembered.max(map.expired_requests_until_ms());
     }
@@ -200,16 +197,16 @@ fn convert_in_place(
     log: &dyn Disk,
     file: &mut IdentityFile,
 ) -> anyhow::Result<()> {
-    file.raise_format(ClusterVersion::NEWEST)?;
-    step_done("raised the format");
-
     if file.identity.cluster_version == ClusterVersion::V1 {
+        file.raise_format(TARGET)?;
+        step_done("raised the format");
+
         version_1::mark_log(log, || step_done("converted a log segment"))?;
         let snapshots = SnapshotStore::open_with(dir.join("snapshots"), snapshot_limits(config))?;
         version_1::mark_snapshots(&snapshots, || step_done("converted a snapshot"))?;
     }
 
-    file.raise_cluster_version(ClusterVersion::NEWEST)?;
+    file.raise_cluster_version(TARGET)?;
     step_done("raised the cluster version");
     Ok(())
 }

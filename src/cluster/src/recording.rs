@@ -175,6 +175,8 @@ fn responses_about_nodes(recording: &mut Recording) {
     let mut views = and_at_version_4(view, "cluster_version_max");
     views[1]["lacks_peer_tls"] = true.into();
     recording.json::<NodeView>("ADMIN response to Node", &views);
+    views[1]["commit"] = "51aa4a1f4c2e".into();
+    recording.json::<NodeView>("ADMIN response to Node, with a commit", &views[1..]);
 
     // Nodes also publish this report in the transport's statuses, in the binary encoding.
     let report = [json!({

@@ -225,6 +225,11 @@ impl ClusterNode {
             return Err(refusal);
         }
 
+        // A node with a full disk must still start.
+        if let Err(error) = identity.set_commit(config.commit.clone()) {
+            tracing::warn!("failed to record this build's commit: {error:#}");
+        }
+
         let user_settings = UserSettings::load(&config)?;
         let stored_identity = identity.identity.clone();
         let storage = Storage::new(Arc::new(config), deps, identity, disk, generation);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_config::Config;
+use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::task_supervision::count_panics;
 use quorate_snapshots::fault_injection::FaultySnapshots;
@@ -66,6 +67,7 @@ pub fn config(id: NodeId) -> Config {
         // Leaders stay where a test puts them.
         rebalance: false,
         starts_versions_at_zero: true,
+        cluster_version_max: ClusterVersion::NEWEST,
         ..Config::default()
     }
 }

@@ -230,6 +230,9 @@ pub struct Config {
     /// microseconds. It is for tests too, and has no flag.
     #[serde(skip)]
     pub starts_versions_at_zero: bool,
+    /// The abbreviated hash of the commit from which the binary was built, if it is known. It has no flag.
+    #[serde(skip)]
+    pub commit: Option<String>,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -311,7 +314,7 @@ impl Default for Config {
             shutdown_on_sigint: ShutdownSave::Default,
             shutdown_on_sigterm: ShutdownSave::Default,
             replace_after: 300_000,
-            cluster_version_max: ClusterVersion::NEWEST,
+            cluster_version_max: ClusterVersion::RELEASED,
             memory_max: 4 << 30,
             client_memory_max: 0,
             idempotency_memory: None,
@@ -325,6 +328,7 @@ impl Default for Config {
             tracking_timeout: 1000,
             script_timeout: None,
             starts_versions_at_zero: false,
+            commit: None,
             heartbeat: 100,
             election_min: 300,
             election_max: 500,

@@ -109,7 +109,8 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
         (lowest..=ClusterVersion::NEWEST).contains(&version_max),
         format!(
             "--cluster-version-max is {version_max}, but this build runs only at {lowest} or {}; choose one of \
-             them, or remove the setting",
+             them, or remove the setting. An older cluster cannot be rolled back once this build has run \
+             (docs/operations/availability.md#version-compatibility)",
             ClusterVersion::NEWEST
         ),
     );

@@ -4,7 +4,6 @@
 use std::process::Output;
 
 use quorate_config::namespace::EvictionPolicy;
-use quorate_primitives::version::ClusterVersion;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -101,25 +100,22 @@ async fn memory_is_checked_first_a_rerun_passes_and_an_eviction_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn eviction_is_noticed_at_other_nodes_and_before_cluster_version_4() {
-    for version in [ClusterVersion::NEWEST, ClusterVersion::V3] {
-        let target = Cluster::of_with(3, |config| {
-            config.groups = 3;
-            config.replication_factor = 1;
-            config.cluster_version_max = version;
-            config.maxmemory_policy = EvictionPolicy::Lru;
-        })
-        .await;
-        text(&target, &["namespace", "set", "default", "--keys-max=90"], b"");
+async fn eviction_is_noticed_at_other_nodes() {
+    let target = Cluster::of_with(3, |config| {
+        config.groups = 3;
+        config.replication_factor = 1;
+        config.maxmemory_policy = EvictionPolicy::Lru;
+    })
+    .await;
+    text(&target, &["namespace", "set", "default", "--keys-max=90"], b"");
 
-        // Each tag selects another group, which has a third of the quota.
-        for tag in ["{a}", "{b}", "{c}"] {
-            text(&target, &["import", "-"], &lines(tag, 20, 10));
-        }
-        for tag in ["{a}", "{b}", "{c}"] {
-            let output = run(&target, &["import", "-"], &lines(&format!("{tag}more"), 20, 10));
-            assert_ends(&output, 6, "The cluster evicts keys");
-        }
+    // Each tag selects another group, which has a third of the quota.
+    for tag in ["{a}", "{b}", "{c}"] {
+        text(&target, &["import", "-"], &lines(tag, 20, 10));
+    }
+    for tag in ["{a}", "{b}", "{c}"] {
+        let output = run(&target, &["import", "-"], &lines(&format!("{tag}more"), 20, 10));
+        assert_ends(&output, 6, "The cluster evicts keys");
     }
 }
 

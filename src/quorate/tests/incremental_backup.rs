@@ -4,8 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_primitives::version::ClusterVersion;
-
 use crate::backup::{run, text};
 use crate::support::machine::{Machine, Node};
 use crate::support::{Cluster, Redis};
@@ -147,16 +145,5 @@ async fn backups_stay_incremental_at_another_leader_and_until_a_group_of_the_bas
         text(&cluster, change, b"");
         assert!(text(&cluster, &create, b"").contains(kind), "after {change:?}");
         assert!(run(&cluster, &["backup", "verify", create[3]], b"").status.success(), "after {change:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn backups_are_full_while_older_builds_may_join() {
-    let cluster = Cluster::single_with(|config| config.cluster_version_max = ClusterVersion::V3).await;
-    let dir = quorate_test_dir::tempdir().unwrap();
-    for _ in 0..2 {
-        let created =
-            text(&cluster, &["backup", "create", "--incremental", dir.path().to_str().unwrap()], b"");
-        assert!(created.contains(FULL), "{created}");
     }
 }

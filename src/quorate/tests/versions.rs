@@ -115,18 +115,8 @@ async fn neither_an_added_group_nor_a_raise_resets_a_watch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_that_older_builds_may_join_starts_at_zero() {
-    let cluster = Cluster::single_with(|config| {
-        as_in_production(config);
-        (config.groups, config.cluster_version_max) = (3, ClusterVersion::V3);
-    })
-    .await;
-    assert_eq!(next_versions(cluster.client(0)).await, [1, 1, 1]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn one_command_raises_the_versions_of_all_groups() {
-    for version in [ClusterVersion::V3, ClusterVersion::NEWEST] {
+    for version in [ClusterVersion::PREVIOUS, ClusterVersion::NEWEST] {
         let standby = cluster_at(version).await;
         let started_us = now_us();
         text(&standby, &["raise-versions"], b"");
@@ -160,7 +150,7 @@ async fn restore_and_import_go_above_a_cluster_that_is_ahead_of_the_clock() {
     let newest = next_versions(old.client(0)).await[2];
 
     assert!(next_versions(imported.client(0)).await[0] > newest);
-    for version in [ClusterVersion::V3, ClusterVersion::NEWEST] {
+    for version in [ClusterVersion::PREVIOUS, ClusterVersion::NEWEST] {
         let restored = cluster_at(version).await;
         text(&restored, &["backup", "restore", location], b"");
         assert!(next_versions(restored.client(0)).await[0] > newest, "at cluster version {version}");

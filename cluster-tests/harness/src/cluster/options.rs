@@ -1,7 +1,10 @@
 //! Options for starting a test cluster.
 
+use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use quorate_primitives::version::PROTOCOL_VERSION;
 
 /// The storage that nodes use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,6 +44,9 @@ pub struct Options {
     /// Whether rebalancing and the size of log segments keep the server's defaults, rather than those of
     /// tests.
     pub server_defaults: bool,
+    /// Whether the cluster stays at the released cluster version, as the server's default is. Otherwise it
+    /// has the one in `QUORATE_CLUSTER_VERSION_MAX`, or else the newest.
+    pub keeps_released_version: bool,
     /// Worker threads of each node; `None`: `QUORATE_THREADS` if it is set, and otherwise the server's
     /// default.
     pub threads: Option<u64>,
@@ -88,7 +94,9 @@ impl Options {
     /// These options as flags of `quorate serve`, for a cluster that starts with this many nodes.
     pub(super) fn arguments(&self, initial_nodes: u64) -> impl Iterator<Item = String> {
         let groups = self.groups.map_or(initial_nodes, u64::from);
+        let opts_in = !self.keeps_released_version && env::var_os("QUORATE_CLUSTER_VERSION_MAX").is_none();
         let sizes = [
+            ("--cluster-version-max", opts_in.then_some(PROTOCOL_VERSION.into())),
             ("--groups", Some(groups)),
             ("--threads", self.threads),
             ("--snapshot-log", self.snapshot_log),

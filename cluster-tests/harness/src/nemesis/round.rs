@@ -109,7 +109,7 @@ pub(super) fn cluster_options(plan: &Plan, keep: Option<PathBuf>) -> Options {
     };
 
     if plan.profile != Profile::Stress {
-        return Options { server_defaults: true, ..common };
+        return Options { server_defaults: true, keeps_released_version: true, ..common };
     }
 
     Options {

@@ -30,7 +30,8 @@ CLIENT_SECONDS_MAX = 120
 @pytest.fixture(scope="module")
 def cluster(module_testbed, options):
     groups = 6 if options.grow else DATA_GROUPS
-    return Cluster(module_testbed, groups=groups, rebalance=options.grow, binary=options.upgrade).start()
+    old = options.upgrade
+    return Cluster(module_testbed, groups=groups, rebalance=options.grow, binary=old, opts_in=not old).start()
 
 
 @pytest.fixture(scope="module")

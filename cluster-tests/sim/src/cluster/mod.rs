@@ -22,6 +22,7 @@ use quorate_checker::transactions::Transaction;
 use quorate_cluster::ClusterNode;
 use quorate_config::Config;
 use quorate_config::namespace::EvictionPolicy;
+use quorate_primitives::version::ClusterVersion;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -144,6 +145,11 @@ impl Cluster {
             replication_factor: self.plan.replication_factor,
             rebalance: false,
             starts_versions_at_zero: true,
+            cluster_version_max: if self.plan.keeps_released_version && !self.plan.raises_version {
+                defaults.cluster_version_max
+            } else {
+                ClusterVersion::NEWEST
+            },
             log_segment: quorate_config::validation::LOG_SEGMENT_MIN,
             snapshot_log: self.plan.snapshot_log,
             snapshot_interval: self.plan.snapshot_interval,

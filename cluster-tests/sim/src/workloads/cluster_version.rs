@@ -47,7 +47,7 @@ impl Workload for VersionWatch {
 
     fn check_final_state(&mut self, sim: &mut Simulation, node: u64) -> Result<(), Violation> {
         if !sim.cluster.plan.raises_version {
-            return Ok(());
+            return check_configured_version(&sim.cluster);
         }
 
         // A lost node holds the version back until its replacement has removed it.
@@ -89,6 +89,18 @@ impl VersionWatch {
         }
         Ok(())
     }
+}
+
+/// Checks that a cluster whose nodes all have the same setting runs at exactly that version.
+fn check_configured_version(cluster: &Cluster) -> Result<(), Violation> {
+    for machine in cluster.machines.values() {
+        let Some(metadata) = machine.node().and_then(|node| node.metadata_store().get()) else { continue };
+        let (version, configured) = (metadata.cluster_version, machine.config.cluster_version_max);
+        if version != configured {
+            return Err(Violation::new(KIND, format!("the version is {version} instead of {configured}")));
+        }
+    }
+    Ok(())
 }
 
 fn holds(machine: &Machine) -> bool {

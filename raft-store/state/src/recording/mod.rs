@@ -54,6 +54,11 @@ impl Cases {
         recording
     }
 
+    /// Returns whether a case that this version has added is to be recorded.
+    fn is_since(&self, version: u16) -> bool {
+        self.version.0 >= version
+    }
+
     /// Applies a command to the map from which all later cases start. That is a case too, so that a failure
     /// lists the command that has changed before the cases that only depend on it.
     fn populate(&mut self, subject: &str, name: &str, command: Command) {

@@ -22,7 +22,7 @@ use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::UnixTime;
-use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
+use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_telemetry::metrics::Scrape;
@@ -86,6 +86,7 @@ impl Status {
             zone: self.me.zone.clone(),
             state: if self.storage.is_draining() { NodeState::Stopping } else { NodeState::Active },
             version: quorate_node::VERSION.into(),
+            commit: self.storage.own_config.commit.clone(),
             protocol_version: Some(PROTOCOL_VERSION),
             cluster_version_max: Some(self.storage.own_config.cluster_version_max.0)
                 .filter(|max| *max < PROTOCOL_VERSION),
@@ -364,11 +365,7 @@ impl Status {
         let groups: Vec<GroupView> = groups.into_iter().map(|view| self.judged(view)).collect();
 
         let version = self.storage.cluster_version().max(metadata.cluster_version);
-        let version_held_by = if version < ClusterVersion::NEWEST {
-            cluster_version::holds(&metadata, &nodes)
-        } else {
-            Vec::new()
-        };
+        let version_held_by = cluster_version::holds(version, &metadata, &nodes);
 
         let mut cluster = ClusterView {
             cluster_id: metadata.cluster_id.clone(),

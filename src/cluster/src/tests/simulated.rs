@@ -174,15 +174,14 @@ impl Cluster {
 
     fn config(&self, id: NodeId) -> Config {
         let mut config = Config {
-            id,
             data_dir: PathBuf::from(self.dir.path()).join(id.to_string()),
             peer: addr(id, 42),
             seeds: (1..=self.size).map(|id| addr(id, 42).to_string()).collect(),
             bootstrap_expect: self.size as usize,
             groups: 2,
             log_segment: 64 << 10,
-            rebalance: false,
-            ..Config::default()
+            starts_versions_at_zero: false,
+            ..crate::testing::config(id)
         };
         (self.configure)(&mut config);
         config

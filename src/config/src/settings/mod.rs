@@ -294,9 +294,10 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "cluster-version-max",
         value: "N",
-        default: None,
-        help: "Keeps the cluster version from rising above N, so that upgraded nodes can be rolled back. By default \
-             it rises once all nodes are upgraded",
+        default: Some("4"),
+        help: "Keeps the cluster version from rising above N, so that upgraded nodes can be rolled back. The default is \
+             the latest released version. A higher one opts in to formats that may still change, and then no later \
+             build need open the data",
         apply: |s, t| assign(&mut s.node.cluster_version_max, number(t).map(ClusterVersion)),
     },
     Setting {

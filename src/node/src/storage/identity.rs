@@ -39,6 +39,9 @@ pub struct NodeIdentity {
     /// The highest version that the node knows its cluster to have reached.
     #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
     pub cluster_version: ClusterVersion,
+    /// The commit of the build that has last opened the directory, if that build knew its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// The id of the node.
     pub node: NodeId,
     /// A random id, generated when the data directory is created.
@@ -267,6 +270,7 @@ impl IdentityFile {
             // The node may yet join a cluster of the previous version, and be rolled back.
             format_version: ClusterVersion::PREVIOUS,
             cluster_version: ClusterVersion::PREVIOUS,
+            commit: None,
             node,
             store: random_id(),
             cluster: None,
@@ -342,6 +346,14 @@ impl IdentityFile {
     /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn raise_cluster_version(&mut self, version: ClusterVersion) -> anyhow::Result<()> {
         self.set(self.identity.clone().at_least(version))
+    }
+
+    /// Durably replaces [`NodeIdentity::commit`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_commit(&mut self, commit: Option<String>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { commit, ..self.identity.clone() })
     }
 
     /// Durably replaces [`NodeIdentity::promised_to`].

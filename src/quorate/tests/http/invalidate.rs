@@ -1,6 +1,5 @@
 //! Invalidation by tag and prefix, and negative caching.
 
-use quorate_primitives::version::ClusterVersion;
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
@@ -147,24 +146,5 @@ async fn values_and_invalidations_take_many_tags() {
     assert_eq!(redis.call("EXISTS page").await, ":0");
     let refused = redis.call(&format!("CACHE.INVALIDATE TAG {}", tags(1_025))).await;
     assert!(refused.contains("this invalidation has 1025, and the limit is 1024"), "{refused}");
-    cluster.stop().await;
-}
-
-/// A member with the previous build would reject the write that the others apply.
-#[tokio::test(flavor = "multi_thread")]
-async fn larger_tag_sets_wait_for_the_cluster_version() {
-    let cluster = Cluster::single_with(|config| config.cluster_version_max = ClusterVersion::V3).await;
-    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
-    let page = |count| json!({ "value": 1, "tags": product_tags(count) }).to_string();
-
-    client.put("/v1/kv/default/small", &page(22)).await.json(201);
-    client.put("/v1/kv/default/page", &page(23)).await.not_applied(422, "invalid-value");
-    let set = json!({ "op": "set", "key": "page", "value": 1, "tags": product_tags(23) });
-    client.post("/v1/txn", &json!({ "then": [set] }).to_string()).await.not_applied(422, "invalid-value");
-    let refused =
-        redis.call(&format!("CACHE.SET page v PX 60000 TAGS 23 {}", product_tags(23).join(" "))).await;
-    assert!(refused.contains("the limit is 1024 until all nodes are upgraded"), "{refused}");
-
-    assert_eq!(redis.call("EXISTS page").await, ":0");
     cluster.stop().await;
 }

@@ -1,8 +1,5 @@
 //! Reads of the bits of a large string, which return their result and not the string.
 
-use quorate_config::Config;
-use quorate_primitives::version::ClusterVersion;
-
 use crate::support::{Cluster, Redis};
 
 /// The last bit of a string of 10 MB. Seven copies of it exceed the limit on a transaction's replies.
@@ -38,14 +35,9 @@ async fn seven_bit_reads_of_a_large_string_fit_into_a_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bit_reads_work_before_the_cluster_version_has_risen() {
-    let configure = |config: &mut Config| {
-        config.replication_factor = 1;
-        config.cluster_version_max = ClusterVersion::V3;
-    };
-    let cluster = Cluster::of_with(2, configure).await;
+async fn bit_reads_in_a_transaction_see_its_writes_at_every_node() {
+    let cluster = Cluster::of_with(2, |config| config.replication_factor = 1).await;
     for server in &cluster.servers {
-        assert_eq!(server.node.storage().cluster_version(), ClusterVersion::V3);
         let mut redis = Redis::connect(server.resp).await;
         let commands = ["SET bits foobar", "BITCOUNT bits", "BITPOS bits 1", "BITFIELD_RO bits GET u8 8"];
         assert_eq!(redis.exec(&commands).await, "[+OK, :26, :1, [:111]]");

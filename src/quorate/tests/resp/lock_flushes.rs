@@ -1,7 +1,5 @@
 //! Code that clears a cache releases no lock.
 
-use quorate_primitives::version::ClusterVersion;
-
 use crate::support::{Cluster, Namespace, Redis};
 
 /// With three groups, these names put a lock into each.
@@ -86,18 +84,4 @@ async fn only_a_prefix_that_names_a_lock_invalidates_it() {
         namespace.client.post("/v1/invalidate", &body).await.json(200);
         assert_eq!(redis.call("EXISTS lock:{a} lock:{b} lock:{c}").await, left, "{prefix}");
     }
-}
-
-/// A member with the previous build could not decode a command that spares locks.
-#[tokio::test(flavor = "multi_thread")]
-async fn locks_are_not_spared_before_the_cluster_version_has_risen() {
-    let cluster = Cluster::single_with(|config| config.cluster_version_max = ClusterVersion::V3).await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
-
-    for clear in CLEARS {
-        acquire_all(&mut redis, "ann").await;
-        run(&mut redis, clear).await;
-        assert_eq!(redis.call("EXISTS lock:{a} lock:{b} lock:{c}").await, ":0", "{clear:?}");
-    }
-    cluster.stop().await;
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use quorate_config::Config;
+use quorate_primitives::version::PROTOCOL_VERSION;
 
 /// The numbers of groups with which each test of three processes runs.
 pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
@@ -25,6 +26,7 @@ pub(crate) fn default_request_timeout(config: &mut Config) {
 /// Applies the shared settings to a node's process. Its flags take precedence.
 pub(crate) fn configure_process(command: &mut Command) -> &mut Command {
     command
+        .env("QUORATE_CLUSTER_VERSION_MAX", PROTOCOL_VERSION.to_string())
         .env("QUORATE_LOG_SEGMENT", LOG_SEGMENT_BYTES.to_string())
         .env("QUORATE_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT_MS}ms"))
         .env("QUORATE_SHUTDOWN_DELAY", "0")

@@ -11,7 +11,7 @@ use quorate_cli_io::output::{Format, Output};
 use quorate_node::VERSION;
 
 /// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
-const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
+pub(crate) const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
 
 /// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
 pub(crate) const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");

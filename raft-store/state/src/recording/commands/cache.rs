@@ -1,14 +1,12 @@
 //! The cases of flushes, eviction, namespaces, invalidation, locks and read-through caching.
 
-use quorate_primitives::version::ClusterVersion;
-
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
     removals(cases);
     invalidations(cases);
     locks_and_fills(cases);
-    if cases.version >= ClusterVersion::V4 {
+    if cases.is_since(4) {
         spared_locks(cases);
     }
 }

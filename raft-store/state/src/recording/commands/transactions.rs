@@ -1,7 +1,5 @@
 //! The cases of transactions, idempotent requests and proposals, and of the rules for a whole log entry.
 
-use quorate_primitives::version::ClusterVersion;
-
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
@@ -59,7 +57,7 @@ fn cross_group_transactions(cases: &mut Cases) {
 
     cases.entry("locks its keys", &[prepared()]);
     cases.entry("pipeline", &[Command::Prepare(Prepare { is_pipeline: true, ..prepare() })]);
-    if cases.version > ClusterVersion::V3 {
+    if cases.is_since(4) {
         let txn = Txn { required: Requirements { success: true, stored_result: false }, ..prepare().txn };
         let required = Command::Prepare(Prepare { txn, ..prepare() });
         cases.entry("all succeed", std::slice::from_ref(&required));
@@ -128,7 +126,7 @@ fn idempotent_requests(cases: &mut Cases) {
     let entries = vec![(STEP_MS, batch(&[once()])), (5000, batch(&[])), (STEP_MS, batch(&[once()]))];
     cases.log(kind_of(&once()), "expired record", entries);
 
-    if cases.version > ClusterVersion::V3 {
+    if cases.is_since(4) {
         // No value fits into a record of this budget.
         let terms = RecordTerms { budget_bytes: 4, free_bytes: 1 << 20, ..request().terms };
         let small = || IdempotentRequest { terms, ..request() };

@@ -1,7 +1,5 @@
 //! The cases of the commands that bring keys into a group: slot migration, imports and staged values.
 
-use quorate_primitives::version::ClusterVersion;
-
 use super::*;
 
 pub(super) fn record(cases: &mut Cases) {
@@ -74,7 +72,7 @@ fn slots_and_imports(cases: &mut Cases) {
     }
 
     cases.entry("twice", &[Command::SkipVersions(SkipVersions), Command::SkipVersions(SkipVersions)]);
-    if cases.version >= ClusterVersion::V4 {
+    if cases.is_since(4) {
         for (name, version) in [("lower", 1), ("higher", START_UNIX_MS * 1000), ("capped", u64::MAX)] {
             cases.entry(name, &[Command::RaiseVersions(RaiseVersions { version })]);
         }

@@ -1,7 +1,5 @@
 //! The cases of the commands that read or write the values of keys.
 
-use quorate_primitives::version::ClusterVersion;
-
 use super::*;
 use crate::map::{BitRange, BitRead, RangeUnit};
 
@@ -155,7 +153,7 @@ fn numbers_and_strings(cases: &mut Cases) {
     ] {
         cases.on_targets(name, |key| Command::Get(Get { key, part: part.clone() }));
     }
-    if cases.version >= ClusterVersion::V4 {
+    if cases.is_since(4) {
         bit_reads(cases);
     }
 }
@@ -219,7 +217,7 @@ fn bits_and_hyperloglogs(cases: &mut Cases) {
         );
     }
 
-    if cases.version >= ClusterVersion::V4 {
+    if cases.is_since(4) {
         let count = |key| Command::PfCount(PfCount { key });
         cases.on_targets("each value", count);
         cases.entry("sparse", &[count(key("hll"))]);

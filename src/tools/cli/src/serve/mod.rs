@@ -36,6 +36,7 @@ use tracing::{error, info, warn};
 use crate::config::{Prepared, Sources};
 use crate::limits::BLOCKED_WORK_TIMEOUT;
 use crate::process_setup;
+use crate::version_and_docs::COMMIT;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -63,7 +64,8 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     // The settings can also come from the configuration of a Redis.
     let redis = sources.redis()?;
     let set_aside = sources.set_aside_removed_node(&redis)?;
-    let Prepared { settings, security, warnings } = sources.prepare(&redis)?;
+    let Prepared { mut settings, security, warnings } = sources.prepare(&redis)?;
+    settings.node.commit = (!COMMIT.is_empty()).then(|| COMMIT.to_owned());
 
     process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
 
