@@ -65,7 +65,7 @@ pub const IMPORT_EXPANSION_MAX: usize = 264;
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The maximum total size of a value's tags in bytes, counting one extra byte per tag.
 pub const TAGS_BYTES_MAX: usize = 8 << 10;
-/// Like [`TAGS_BYTES_MAX`], while the cluster may have members that predate cluster version 4.
+/// Like [`TAGS_BYTES_MAX`], in the log entries of versions 1 and 3.
 pub const TAGS_BYTES_MAX_BEFORE_V4: usize = 1024;
 /// The most tags that one request may invalidate.
 pub const INVALIDATED_TAGS_MAX: usize = 1024;

@@ -27,8 +27,6 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// The second release. There was no version 2.
     pub const V3: Self = Self(3);
-    /// The third release.
-    pub const V4: Self = Self(4);
     /// The newest release, up to which a cluster rises by default.
     pub const RELEASED: Self = Self(RELEASED_VERSION);
     /// The version before this build's. It is the oldest at which the build runs.

@@ -63,7 +63,7 @@ pub(crate) enum AdminRequest {
         chunk: FrequencyChunk,
     },
     /// Returns how many ms ago a group that the node leads last needed an eviction that could take keys of
-    /// the namespace, or `None`. It is sent only to nodes with a build of version 4 or later.
+    /// the namespace, or `None`.
     LastEviction {
         namespace: NamespaceId,
     },
@@ -83,8 +83,7 @@ pub(crate) enum AdminRequest {
         /// For an incremental backup, the versions up to which its base already contains the entries.
         base_versions: Vec<SavedSlots>,
     },
-    /// Leaves the mark of a full backup in a group that the node leads, and returns the mark's version. It
-    /// needs cluster version 4.
+    /// Leaves the mark of a full backup in a group that the node leads, and returns the mark's version.
     MarkHistory {
         group: GroupId,
         id: u64,

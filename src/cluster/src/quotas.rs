@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_api::types::NodeView;
 use quorate_group::{FrequencyChunk, Group, MemoryShare};
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
@@ -18,7 +17,6 @@ use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::task;
-use quorate_primitives::version::ClusterVersion;
 use tokio::time::{Instant, timeout};
 
 use crate::admin::AdminClient;
@@ -95,17 +93,7 @@ impl Quotas {
             return false;
         }
 
-        let mut nodes: Vec<_> =
-            metadata.nodes.keys().copied().filter(|&node| self.storage.is_alive(node)).collect();
-        if self.storage.cluster_version() < ClusterVersion::V4 {
-            // Only the nodes that already run a build of version 4 know the request.
-            let views =
-                self.admin.call_nodes::<NodeView>(nodes, &AdminRequest::Node, ADMIN_RPC_TIMEOUT).await;
-            let upgraded =
-                views.into_values().filter(|view| view.protocol_version >= Some(ClusterVersion::V4.0));
-            nodes = upgraded.map(|view| view.id).collect();
-        }
-
+        let nodes = metadata.nodes.keys().copied().filter(|&node| self.storage.is_alive(node)).collect();
         let request = AdminRequest::LastEviction { namespace };
         let agos_ms = self.admin.call_nodes::<Option<u64>>(nodes, &request, ADMIN_RPC_TIMEOUT).await;
         agos_ms.into_values().flatten().any(|ago_ms| Duration::from_millis(ago_ms) <= since.elapsed())

@@ -352,14 +352,14 @@ impl Node {
     }
 
     /// Makes all future versions greater than `above` and than those of any earlier cluster, whose ETags and
-    /// fencing tokens clients may still have. No key changes. The request is accounted to `namespace`.
+    /// fencing tokens clients may still have. No key changes.
     ///
     /// # Errors
     /// As for [`Self::import`], or `invalid-value` if `above` exceeds 2^52. Retrying is safe.
-    pub async fn raise_versions(&self, namespace: NamespaceId, above: u64, deadline: Instant) -> Result<()> {
+    pub async fn raise_versions(&self, above: u64, deadline: Instant) -> Result<()> {
         // The local copy of the metadata could lack a group.
         let metadata = self.metadata_store().refresh().await.map_err(nothing_written)?;
-        self.inner.requests.raise_versions(&metadata, namespace, above, deadline).await
+        self.inner.requests.raise_versions(&metadata, above, deadline).await
     }
 
     /// Imports one chunk of a large value. The key is written after the last one. If the result counts an

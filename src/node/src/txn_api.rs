@@ -71,7 +71,6 @@ impl Node {
         }
         if is_delegated || latches.is_some() && requests.coordinator.is_divisible(&txn) {
             let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
-            requests.writer.admission.check_written_tags(&txn.commands)?;
             requests.writer.admission.check_rate_limits(namespace.into_iter())?;
             let options = CommitOptions { latch: latches.as_ref().map(|latches| latches.id), delegation };
             let result = requests.coordinator.commit(Work::Txn(&txn), options, deadline).await;

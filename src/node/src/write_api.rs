@@ -118,13 +118,12 @@ impl Node {
         written
     }
 
-    /// Traces writes, checks their tags, and charges them to the rate limits of their namespaces.
+    /// Traces writes, and charges them to the rate limits of their namespaces.
     fn admit_writes(&self, writes: &[Command]) -> Result<()> {
         let Some(first) = writes.first() else { return Ok(()) };
         trace::record_access(AccessKind::Write, writes.len(), data_key(first));
 
         let admission = &self.inner.requests.writer.admission;
-        admission.check_written_tags(writes)?;
         admission.check_rate_limits(writes.iter().filter_map(|write| Some(data_key(write)?.namespace())))
     }
 

@@ -94,6 +94,20 @@ fn only_one_file_uses_sled() {
     assert_unused("sled", PRODUCT, &["raft-store/snapshots/src/database.rs"]);
 }
 
+/// A change that waits for a cluster version has a name in `version/gates.rs`.
+#[test]
+fn cluster_versions_are_not_compared_with_numbers() {
+    let is_test = |source: &Source| source.path.contains("tests") || source.path.contains("recording");
+    for source in sources(PRODUCT).iter().filter(|source| !is_test(source)) {
+        for operator in ["<", "<=", ">", ">="] {
+            for number in ["ClusterVersion::V", "ClusterVersion("] {
+                let comparison = format!(" {operator} {number}");
+                assert!(!source.text.contains(&comparison), "{} has `{comparison}`; use a Gate", source.path);
+            }
+        }
+    }
+}
+
 #[test]
 fn store_uses_no_clock_socket_or_randomness() {
     // The adapter between openraft's runtime and the simulator needs both a clock and random numbers.

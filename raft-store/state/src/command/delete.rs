@@ -113,7 +113,7 @@ impl ReplicatedCommand for Flush {
     }
 }
 
-/// Like [`Flush`], but distributed locks stay. It needs cluster version 4.
+/// Like [`Flush`], but distributed locks stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlushExceptLocks(pub Flush);
 

@@ -9,7 +9,7 @@ use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
-use quorate_primitives::version::ClusterVersion;
+use quorate_primitives::version::{ClusterVersion, Gate};
 use serde::{Deserialize, Serialize};
 
 use super::idempotency_record::{ANY_DIGEST, RecordAdmission, unstored_read};
@@ -195,7 +195,7 @@ impl ReplicatedCommand for Guarded {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let Some(request) = &self.request else { return self.execute(None, map) };
-        if self.is_read() && map.cluster_version() > ClusterVersion::V3 {
+        if self.is_read() && map.cluster_version().has(Gate::UNRECORDED_READS) {
             return self.apply_read(request, map);
         }
         if let Some(stored) = request.replay(map)? {

@@ -77,8 +77,7 @@ impl ReplicatedCommand for PfAdd {
 /// Count the registers of a HyperLogLog by their ranks, in a pipeline that also writes. Nothing changes.
 ///
 /// The reply is that of a [`Get`](super::Get) of the metadata, with the counts as the value. Every replica
-/// stores that reply, and the counts take under a hundredth of the 12 KiB of the registers. The command needs
-/// cluster version 4.
+/// stores that reply, and the counts take under a hundredth of the 12 KiB of the registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PfCount {
     /// The key.

@@ -19,9 +19,9 @@ pub enum Invalidation {
     Prefix(NamespaceId, Bytes),
     /// Invalidates the namespace's keys whose values have this cache tag.
     Tag(NamespaceId, Bytes),
-    /// Like [`Self::Prefix`], but distributed locks stay. It needs cluster version 4.
+    /// Like [`Self::Prefix`], but distributed locks stay.
     PrefixExceptLocks(NamespaceId, Bytes),
-    /// Like [`Self::Tag`], but distributed locks stay. It needs cluster version 4.
+    /// Like [`Self::Tag`], but distributed locks stay.
     TagExceptLocks(NamespaceId, Bytes),
 }
 

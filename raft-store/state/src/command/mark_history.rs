@@ -23,7 +23,7 @@ pub struct HistoryMark {
 }
 
 /// Store a [`HistoryMark`], and drop the oldest one if there are too many. The reply is the mark's version,
-/// as [`Reply::Length`]. It needs cluster version 4.
+/// as [`Reply::Length`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkHistory {
     /// A random number.

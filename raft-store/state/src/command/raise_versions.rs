@@ -13,7 +13,6 @@ use crate::map::TtlMap;
 const VERSIONS_PER_MS: u64 = 1000;
 
 /// Raise the version counter, unless it is higher already. No key changes, and the reply is [`Reply::Done`].
-/// It needs cluster version 4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseVersions {
     /// All later writes get versions above this one, which counts as at most [`RAISED_VERSION_MAX`].

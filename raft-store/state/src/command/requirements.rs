@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_primitives::mutant;
-use quorate_primitives::version::ClusterVersion;
+use quorate_primitives::version::{ClusterVersion, Gate};
 
 use super::{Command, Condition, Delete, IdempotentRequest, Persist, Rejection, Reply, ReplyShape, Touch};
 use crate::map::TtlMap;
@@ -31,7 +31,7 @@ impl Requirements {
         request: Option<&IdempotentRequest>,
         version: ClusterVersion,
     ) -> Self {
-        if version <= ClusterVersion::V3 {
+        if !version.has(Gate::TXN_REQUIREMENTS) {
             return Self::default();
         }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder};
 use quorate_primitives::limits::{INVALIDATED_TAGS_MAX, TAGS_BYTES_MAX, TAGS_BYTES_MAX_BEFORE_V4};
-use quorate_primitives::version::ClusterVersion;
+use quorate_primitives::version::{ClusterVersion, Gate};
 
 /// The tags of a value: sorted, unique, and 1 to 255 bytes each.
 ///
@@ -25,12 +25,6 @@ pub enum InvalidTags {
          {TAGS_BYTES_MAX}; use fewer or shorter tags"
     )]
     Total(usize),
-    /// Like [`Self::Total`], for the limit of older cluster versions.
-    #[error(
-        "invalid tags: those of this value have {0} bytes, with one extra for each, and the limit is \
-         {TAGS_BYTES_MAX_BEFORE_V4} until all nodes are upgraded and the cluster version has risen"
-    )]
-    TotalBeforeUpgrade(usize),
     /// An invalidation names this many tags.
     #[error(
         "invalid tags: this invalidation has {0}, and the limit is {INVALIDATED_TAGS_MAX}; send them in \
@@ -66,16 +60,9 @@ impl Tags {
         if all.len() > TAGS_BYTES_MAX { Err(InvalidTags::Total(all.len())) } else { Ok(Self(all.into())) }
     }
 
-    /// Checks that every member of a cluster with this version can store the tags.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidTags::TotalBeforeUpgrade`] if an older build would reject them.
-    pub fn check_version(&self, version: ClusterVersion) -> Result<(), InvalidTags> {
-        if version < ClusterVersion::V4 && self.0.len() > TAGS_BYTES_MAX_BEFORE_V4 {
-            return Err(InvalidTags::TotalBeforeUpgrade(self.0.len()));
-        }
-        Ok(())
+    /// Returns whether a group at this version accepts the tags in a staged value.
+    pub(crate) fn fit_version(&self, version: ClusterVersion) -> bool {
+        version.has(Gate::LARGE_TAG_SETS) || self.0.len() <= TAGS_BYTES_MAX_BEFORE_V4
     }
 
     /// Returns each tag.
@@ -149,8 +136,8 @@ mod tests {
         let longest = |count: u8| Tags::of((0..count).map(|n| [n; 255]));
         assert!(longest(32).unwrap().are_valid());
         assert_eq!(longest(33), Err(InvalidTags::Total(33 * 256)));
-        assert_eq!(longest(4).unwrap().check_version(ClusterVersion::V3), Ok(()));
-        assert!(longest(5).unwrap().check_version(ClusterVersion::V3).is_err());
+        assert!(longest(4).unwrap().fit_version(ClusterVersion::V3));
+        assert!(!longest(5).unwrap().fit_version(ClusterVersion::V3));
 
         // Each tag follows its length. The cases: no tags, an empty tag, a truncated tag, an empty second
         // tag, tags out of order, and a duplicate.

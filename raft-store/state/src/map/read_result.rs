@@ -12,7 +12,6 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::PREVIEW_BYTES;
 use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_primitives::time::{GroupTime, UnixTime};
-use quorate_primitives::version::ClusterVersion;
 
 use super::{BitRead, IndexRange};
 use crate::chunk::Value;
@@ -53,11 +52,9 @@ pub enum ValuePart {
     /// The metadata, and the offset that converts its group times to Unix time; see
     /// [`Entry::unix_offset_ms`].
     UnixTime,
-    /// The entire value of a distributed lock, and only the metadata of any other entry. It needs cluster
-    /// version 4.
+    /// The entire value of a distributed lock, and only the metadata of any other entry.
     IfLock,
-    /// The result of a computation on the bits of a string; see [`BitRead::numbers`]. It needs cluster
-    /// version 4, so the sender calls [`Self::at_version`].
+    /// The result of a computation on the bits of a string; see [`BitRead::numbers`].
     Bits(Box<BitRead>),
 }
 
@@ -67,17 +64,6 @@ impl ValuePart {
     #[inline]
     pub fn is_use(&self) -> bool {
         !matches!(self, Self::Metadata | Self::UnixTime | Self::Preview | Self::IfLock)
-    }
-
-    /// Returns the part to send to a cluster of the version that `version` returns. Before version 4, the
-    /// reader computes a bit read from the whole string.
-    #[inline]
-    #[must_use]
-    pub fn at_version(&self, version: impl FnOnce() -> ClusterVersion) -> Self {
-        match self {
-            Self::Bits(_) if version() < ClusterVersion::V4 => Self::Full,
-            part => part.clone(),
-        }
     }
 
     /// Returns the part to read when the leader's wall clock shows `wall_ms`.

@@ -65,13 +65,13 @@ impl StagedValues {
         let staged = Arc::make_mut(staged);
         let pushed = staged.assembler.push(if is_cut_short { &[ENDS_VALUE][..] } else { &chunk[..] });
 
-        // The sender does not decode chunks, so the tags that an older build rejects are rejected here.
+        // A log of version 3 may have chunks with tags that the build which wrote it has rejected.
         let pushed = pushed.and_then(|_| {
             let Some(tags) = staged.assembler.value().and_then(|value| value.content.tags()) else {
                 return Ok(());
             };
-            let checked = tags.check_version(keyspace.header().cluster_version);
-            checked.map_err(|_| DecodeError::Invalid("content type or tags"))
+            let fit = tags.fit_version(keyspace.header().cluster_version);
+            fit.ok_or(DecodeError::Invalid("content type or tags"))
         });
         if let Err(error) = pushed {
             self.0.remove(id);

@@ -12,7 +12,6 @@ use quorate_group::Batch;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::storage::Shortage;
 use quorate_primitives::GroupId;
-use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::random;
 use quorate_state::command::{Command, HistoryMark, MarkHistory, Reply};
 use tokio::time::timeout;
@@ -35,10 +34,6 @@ impl Backups {
     /// Marks the history of every group, after the checkpoints of a full backup. Returns no marks unless all
     /// groups have one. The backup is complete without them, but cannot be a base.
     pub(super) async fn mark_histories(&self, groups: &BTreeMap<GroupId, CheckpointInfo>) -> Vec<SavedMark> {
-        if self.storage.cluster_version() < ClusterVersion::V4 {
-            return Vec::new();
-        }
-
         // Only the replica that took the checkpoint is certain to have its entries, so the request does not
         // follow a change of the leader.
         let id = random::bits64() >> (u64::BITS - BACKUP_MARK_ID_BITS);
@@ -64,9 +59,6 @@ impl Backups {
         if lacks_space {
             return Err(Error::not_applied(ErrorKind::DiskFull, "the disks are full").group(group));
         }
-
-        // The metadata may be behind the coordinator's, which has shown that the cluster is at version 4.
-        self.storage.replicas.deps().cluster_version.raise(ClusterVersion::V4);
 
         let failed = |detail: String| Error::unknown(ErrorKind::NoLeader, detail).group(group);
         let batch = Batch::new(&[Command::MarkHistory(MarkHistory { id })]);

@@ -11,7 +11,6 @@ use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::codec::{Decoder, put_value};
-use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -142,7 +141,7 @@ impl NodeReports {
                 self.published.send_replace(Some(report));
             }
             // The nodes without a replica learn of a new leader only from its report.
-            if is_urgent && storage.cluster_version() >= ClusterVersion::V4 {
+            if is_urgent {
                 storage.transport.send_report_now();
             }
 
@@ -191,7 +190,7 @@ impl NodeReports {
         let has_served = |(&group, count): (&GroupId, &u64)| {
             *count > before.get(&group).copied().unwrap_or(0) && storage.leads(group)
         };
-        if storage.cluster_version() >= ClusterVersion::V4 && activity.iter().any(has_served) {
+        if activity.iter().any(has_served) {
             for replica in storage.replicas.all().iter().filter(|replica| replica.leads()) {
                 for voter in replica.status().voters() {
                     storage.transport.use_quick_rate(voter);

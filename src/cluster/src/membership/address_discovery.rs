@@ -20,7 +20,6 @@ use quorate_node::metadata::{ClusterMetadata, NodeRecord};
 use quorate_node::rpc;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
-use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::random;
 use quorate_transport::peer::{DirectoryMoves, Move, Route};
 
@@ -267,8 +266,7 @@ impl AddressDiscovery {
 
         let current = |metadata: &ClusterMetadata| {
             metadata.nodes.get(&self.storage.id).is_none_or(|me| {
-                me.spec(self.storage.id) == self.me
-                    && move_to_publish(metadata, me, moves) == Some(me.latest_move())
+                me.spec(self.storage.id) == self.me && move_to_publish(me, moves) == Some(me.latest_move())
             })
         };
         let is_member = |metadata: &ClusterMetadata| metadata.nodes.contains_key(&self.storage.id);
@@ -280,7 +278,7 @@ impl AddressDiscovery {
                     let Some(me) = metadata.nodes.get(&self.storage.id).filter(|_| !current(metadata)) else {
                         return Ok(MetadataChange::Keep(is_member(metadata)));
                     };
-                    let latest = move_to_publish(metadata, me, moves).ok_or_else(|| conflict(OUTDATED))?;
+                    let latest = move_to_publish(me, moves).ok_or_else(|| conflict(OUTDATED))?;
 
                     if metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
                         return Ok(MetadataChange::Keep(false));
@@ -323,8 +321,7 @@ impl AddressDiscovery {
 /// Returns the move that this node's `record` should have, or `None` if the move in that record has left this
 /// directory behind. Members that had missed the move have then admitted a stray, which must not overwrite
 /// the address of the real node.
-fn move_to_publish(metadata: &ClusterMetadata, record: &NodeRecord, own: DirectoryMoves) -> Option<Move> {
-    let id = own.latest.id.filter(|_| metadata.cluster_version > ClusterVersion::V3);
+fn move_to_publish(record: &NodeRecord, own: DirectoryMoves) -> Option<Move> {
     let published = record.latest_move();
-    (!own.is_outdated_by(published)).then(|| published.merged(Move { id, ..own.latest }))
+    (!own.is_outdated_by(published)).then(|| published.merged(own.latest))
 }

@@ -706,7 +706,7 @@ impl Bootstrap {
         inherited.eviction = Some(config.maxmemory_policy);
         inherited.key_events = Some(config.notify_keyspace_events.clone())
             .filter(|flags| *flags != KeyspaceEventFlags::default());
-        if metadata.cluster_version >= ClusterVersion::V4 && !config.starts_versions_at_zero {
+        if !config.starts_versions_at_zero {
             metadata.first_version = Some(RaiseVersions::version_at(wall_ms()));
         }
 

@@ -157,7 +157,7 @@ pub(super) fn import_routes() -> Vec<HttpRoute> {
 async fn raise_versions(State(app): State<AppState>, request: NamespaceWrite) -> ApiResult {
     let above = request.query.get("above").unwrap_or("0");
     let above = above.parse().map_err(|_| bad_request(format!("above must be a version, got {above:?}")))?;
-    app.node.raise_versions(request.id, above, request.deadline).await?;
+    app.node.raise_versions(above, request.deadline).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -143,8 +143,6 @@ impl<'a> IdempotentBatch<'a> {
     async fn execute(&self, writes: &mut [Command]) -> Vec<Result<WriteOk>> {
         trace::record_access(AccessKind::Write, writes.len(), writes.first().and_then(Command::key));
         let prepared = writes.iter_mut().try_for_each(|write| self.node.set_record_terms(write));
-        let prepared =
-            prepared.and_then(|()| self.node.inner.requests.writer.admission.check_written_tags(writes));
         let refusal_of = |write: &Command| self.throttling_of(write.key()?).or(prepared.as_ref().err());
         let refusals: Vec<Option<&Error>> = writes.iter().map(refusal_of).collect();
 

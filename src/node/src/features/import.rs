@@ -44,9 +44,6 @@ impl Requests {
         replaces: bool,
         deadline: Instant,
     ) -> Result<ImportCounts> {
-        let entries = keys.iter().filter_map(|copied| copied.entry.as_ref());
-        self.writer.admission.check_tags(entries.map(|entry| &entry.content))?;
-
         let mut left = keys;
         let mut counts = ImportCounts::default();
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use quorate_group::{LockRequest, NoPlace, wire};
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::Key;
-use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::random;
 use quorate_state::command::AcquireLock;
@@ -28,7 +27,7 @@ pub(crate) enum QueueMessage {
     Wait { group: GroupId, request: LockRequest, limit: Duration },
     /// Ends the request. The response is empty.
     Leave { group: GroupId, request: LockRequest, keeps_place: bool },
-    /// Cancels an owner's wait, since cluster version 4. The response is a `Result<(), NoPlace>`.
+    /// Cancels an owner's wait. The response is a `Result<(), NoPlace>`.
     Cancel { group: GroupId, key: Key, owner: String },
 }
 
@@ -106,9 +105,6 @@ impl Drop for QueuedRequest {
 /// acquire the lock, which then expires.
 pub(super) async fn cancel(router: &Router, key: &Key, owner: &str, deadline: Instant) {
     let Ok(group) = router.group_of(key.slot()) else { return };
-    if router.storage.cluster_version() < ClusterVersion::V4 {
-        return;
-    }
 
     let body = &encode(&QueueMessage::Cancel { group, key: key.clone(), owner: owner.to_owned() });
     let attempt = |node| async move {

@@ -1,18 +1,13 @@
 //! Raises the versions of all data groups above those of another cluster, whose ETags and fencing tokens
 //! clients may still have. A restore begins with this, and so does the switch to a mirror's standby.
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_api::error::{Error, Result};
+use quorate_api::error::Result;
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
-use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::RAISED_VERSION_MAX;
-use quorate_primitives::time::GroupTime;
-use quorate_primitives::version::ClusterVersion;
 use quorate_runtime::clock;
-use quorate_state::command::{Command, Content, RaiseVersions};
-use quorate_state::map::{CopiedKey, Entry};
+use quorate_state::command::{Command, RaiseVersions};
 use tokio::time::Instant;
 
 use crate::errors::{invalid_value, partly_applied};
@@ -25,7 +20,6 @@ impl Requests {
     pub(crate) async fn raise_versions(
         &self,
         metadata: &ClusterMetadata,
-        namespace: NamespaceId,
         above: u64,
         deadline: Instant,
     ) -> Result<()> {
@@ -34,9 +28,6 @@ impl Requests {
                 "versions cannot be raised above {above}: the limit is {RAISED_VERSION_MAX}, so that they stay \
                  exact in JSON"
             )));
-        }
-        if metadata.cluster_version < ClusterVersion::V4 {
-            return self.raise_versions_by_import(metadata, namespace, above, deadline).await;
         }
 
         let raises = metadata.groups.keys().map(async |&group| {
@@ -57,41 +48,5 @@ impl Requests {
         // The other cluster has written more since it had the version `above`. The clock allows for those
         // writes, unless that cluster was ahead of it.
         if above < by_clock { by_clock } else { above + RAISED_VERSION_MARGIN }
-    }
-
-    /// Raises the versions before cluster version 4, which has no command for it. An import raises the
-    /// version of its group even if the entry has expired, so each group gets one expired entry.
-    async fn raise_versions_by_import(
-        &self,
-        metadata: &ClusterMetadata,
-        namespace: NamespaceId,
-        above: u64,
-        deadline: Instant,
-    ) -> Result<()> {
-        let expired = |version| Entry {
-            value: Bytes::new(),
-            len: 0,
-            content: Content::Octets,
-            version,
-            expiry_time: Some(GroupTime::ZERO),
-            created_ms: GroupTime::ZERO,
-            modified_ms: GroupTime::ZERO,
-        };
-        let mut groups = metadata.groups_with_slots();
-        let mut keys = Vec::new();
-
-        // The CRC of two arbitrary bytes takes every value, so these keys cover all slots.
-        for name in 0..=u16::MAX {
-            let key = Key::new(namespace, &name.to_be_bytes()).map_err(Error::internal)?;
-            if let Some(group) = metadata.group_of(key.slot()).filter(|group| groups.remove(group)) {
-                let entry = Some(expired(self.raised_version(group, above)));
-                keys.push(CopiedKey { key, entry, is_probable_lock: false });
-            }
-            if groups.is_empty() {
-                break;
-            }
-        }
-
-        self.import(keys, false, deadline).await.map(drop)
     }
 }

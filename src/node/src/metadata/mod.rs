@@ -93,7 +93,7 @@ pub struct NodeRecord {
     /// The move count of its data directory, or `None` if the node has never moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<u64>,
-    /// The id of that move, if it has one. It is set only from cluster version 4.
+    /// The id of that move, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_id: Option<MoveId>,
 }

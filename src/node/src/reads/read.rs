@@ -185,9 +185,7 @@ impl Reader {
         // If clients are being disconnected for using too much memory, wait until that memory is free
         // before building more replies.
         wait_for_evictions().await;
-        let version = || self.router.storage.cluster_version();
-        let query =
-            GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.at_version(version))).collect());
+        let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
         let read = GroupRead::new(group, reads[0].consistency, query);
         match &mut self.read_group(read, deadline).await {
             Ok(response) => {

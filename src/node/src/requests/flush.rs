@@ -1,6 +1,6 @@
 //! Bulk removal: a flush deletes a namespace's keys, and an invalidation hides the keys with a prefix or
-//! tag. From cluster version 4 on, both spare distributed locks, because code that clears a cache does not
-//! mean to give them a second owner.
+//! tag. Both spare distributed locks, because code that clears a cache does not mean to give them a second
+//! owner.
 //!
 //! Both are atomic and linearizable within a group, but each group clears its own slots independently of
 //! the others.
@@ -12,7 +12,6 @@ use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::slot_of_prefix;
-use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::{Command, Flush, FlushExceptLocks, Invalidate, Invalidation, Rejection, Reply};
 use quorate_state::map::SlotSet;
 use tokio::time::Instant;
@@ -26,12 +25,6 @@ use crate::{Requests, Scope};
 type Clear<'a> = &'a (dyn Fn(SlotSet) -> Command + Sync);
 
 impl Requests {
-    /// Returns whether flushes and invalidations spare distributed locks. An older build could not apply
-    /// that.
-    pub fn spares_locks(&self) -> bool {
-        self.router.storage.cluster_version() >= ClusterVersion::V4
-    }
-
     /// Deletes the keys of a namespace, or with `None` of all namespaces, in the slots of `scope`.
     pub(crate) async fn flush(
         &self,
@@ -39,28 +32,18 @@ impl Requests {
         scope: Scope,
         deadline: Instant,
     ) -> Result<()> {
-        let spares_locks = self.spares_locks();
-        let command = |slots| {
-            let flush = Flush { namespace, slots };
-            if spares_locks {
-                Command::FlushExceptLocks(FlushExceptLocks(flush))
-            } else {
-                Command::Flush(flush)
-            }
-        };
+        let command = |slots| Command::FlushExceptLocks(FlushExceptLocks(Flush { namespace, slots }));
         self.clear(&command, scope, deadline).await
     }
 
     /// Applies invalidations. The cost does not depend on the number of keys affected.
-    pub(crate) async fn invalidate(&self, mut all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
+    pub(crate) async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
         let scope = match &all[..] {
             // All keys with a prefix that contains a hash tag are in one slot.
             [Invalidation::Prefix(_, prefix)] => slot_of_prefix(prefix).map_or(Scope::All, Scope::Slot),
             _ => Scope::All,
         };
-        if self.spares_locks() {
-            all = all.into_iter().map(Invalidation::sparing_locks).collect();
-        }
+        let all: Vec<_> = all.into_iter().map(Invalidation::sparing_locks).collect();
 
         let command = |slots| Command::Invalidate(Invalidate { slots, invalidations: all.clone() });
         self.clear(&command, scope, deadline).await

@@ -19,17 +19,13 @@ use quorate_group::{Batch, Group, QuotaRefusal};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::SLOTS;
-use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{Few, GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
-use quorate_state::command::{
-    Command, Content, Copy as CopyKey, Expiry, Growth, RecordTerms, Stage, decode_commands,
-};
+use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, RecordTerms, Stage, decode_commands};
 use quorate_state::map::{IdempotencyUsage, Lookup, ValuePart};
 use quorate_transport::peer::PeerState;
 
-use crate::errors::invalid_value;
 use crate::limits::{
     DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,
     MEMORY_SCRIPT_RESERVE_DIVISOR, REPORT_INTERVAL,
@@ -430,24 +426,6 @@ impl Admission {
         let others =
             voters.iter().filter(|&node| *node != self.router.id && !full.contains_key(node)).count();
         is_majority(others, &voters)
-    }
-
-    /// Rejects values whose tags a member with an older build could not store.
-    #[inline]
-    pub(crate) fn check_tags<'a>(&self, contents: impl Iterator<Item = &'a Content>) -> Result<()> {
-        let version = self.router.storage.cluster_version();
-        if version >= ClusterVersion::V4 {
-            return Ok(());
-        }
-        let checked = contents.filter_map(Content::tags).try_for_each(|tags| tags.check_version(version));
-        checked.map_err(|error| invalid_value(error.to_string()))
-    }
-
-    /// Like [`Self::check_tags`], for the values that these commands write.
-    #[inline]
-    pub(crate) fn check_written_tags(&self, writes: &[Command]) -> Result<()> {
-        let commands = writes.iter().flat_map(|write| write.nested().chain([write]));
-        self.check_tags(commands.filter_map(Command::as_set).map(|set| &set.content))
     }
 
     /// Charges operations to the rate limits of their namespaces.

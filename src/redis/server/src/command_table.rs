@@ -46,15 +46,14 @@ pub(crate) struct CommandEntry {
 
 impl CommandEntry {
     /// Returns whether a read is cheap enough to go through the Raft log, where every replica executes it.
-    /// That keeps it in order with the writes of its pipeline. `BITFIELD_RO` is not cheap: before cluster
-    /// version 4 it fetches the whole value, which every replica would store as its reply.
+    /// That keeps it in order with the writes of its pipeline.
     pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
         self.is_cheap && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
     }
 
     fn new(row: usize, spec: &'static Spec, kind: CommandKind) -> Self {
         let is_cheap = matches!(kind, CommandKind::Data(_))
-            && (spec.flags.contains(&"fast") && spec.group != "bitmap" || spec.has(Property::RangeRead));
+            && (spec.flags.contains(&"fast") || spec.has(Property::RangeRead));
         let names_database = matches!(kind, CommandKind::Server(ServerCommand::Select))
             || spec.has(Property::WritesOtherDatabase);
         let may_be_audited = audit::may_be_audited(spec);

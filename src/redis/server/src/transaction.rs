@@ -403,10 +403,7 @@ fn plan_one(
         Plan::Immediate(value) => Ok(QueuedReply::Ready(value)),
         Plan::Read { reads, builder } => {
             let count = reads.len();
-            let version = || node.storage().cluster_version();
-            let get =
-                |(key, part): (Key, ValuePart)| Command::Get(Get { key, part: part.at_version(version) });
-            commands.extend(reads.into_iter().map(get));
+            commands.extend(reads.into_iter().map(|(key, part)| Command::Get(Get { key, part })));
             Ok(QueuedReply::Read(count, builder))
         }
         Plan::Write { commands: own, builder } => {

@@ -13,7 +13,7 @@
 //! [move ids](super::moves), nor a version in its welcome, and ignores those of others.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use quorate_primitives::version::{ClusterVersion, PROTOCOL_VERSION};
+use quorate_primitives::version::{ClusterVersion, Gate, PROTOCOL_VERSION};
 use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
@@ -169,7 +169,7 @@ impl Welcome {
         out.put_u128_le(self.cluster);
         out.put_u64_le(self.process);
         out.put_u64_le(self.moves.latest.count);
-        if self.version > ClusterVersion::V3.0 {
+        if ClusterVersion(self.version).has(Gate::VERSION_IN_WELCOME) {
             out.put_u16_le(self.version);
             self.moves.put_ids(&mut out);
         }

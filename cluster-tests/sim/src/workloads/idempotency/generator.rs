@@ -24,7 +24,6 @@ use rand::seq::SliceRandom;
 
 use super::request::{Kind, Request, Write};
 use crate::client::request::key;
-use crate::plan::Plan;
 
 /// A request may state until when it is valid, and copies that arrive later are refused. This is the
 /// shortest such validity, in ms.
@@ -41,17 +40,15 @@ const LOGS: u32 = 4;
 const FLAGS: u32 = 2;
 
 /// Returns a random request that follows the `earlier` ones.
-pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>], plan: &Plan) -> Request {
+pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request {
     let number = earlier.len();
     let flag = key(&format!("once-flag-{}", random.random_range(0..FLAGS)));
     let granted = earlier.iter().rev().find_map(|request| request.granted_lock());
 
-    // Until the cluster version rises, a write is applied after a failed operation or an unstored read.
-    let choices = if plan.raises_version { 17 } else { 24 };
     let batch_read = earlier.last().filter(|last| last.kind == Kind::BatchRead);
 
     let mut fence = None;
-    let (kind, command) = match (random.random_range(0..choices), granted) {
+    let (kind, command) = match (random.random_range(0..24), granted) {
         _ if let Some(log) = batch_read.and_then(|read| read.write.command.key()) => {
             (Kind::BatchWrite, append(log.clone(), number, 0))
         }

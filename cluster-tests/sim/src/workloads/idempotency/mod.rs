@@ -125,7 +125,7 @@ impl IdempotencyWorkload {
             (CopyOf::Batch(number), self.batches[number].validity_ms)
         } else {
             let number = self.requests.len();
-            self.requests.push(Arc::new(generator::request(&mut self.random, &self.requests, &cluster.plan)));
+            self.requests.push(Arc::new(generator::request(&mut self.random, &self.requests)));
             (CopyOf::Request(number), self.requests[number].validity_ms)
         };
         let validity_ns = validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;

@@ -123,11 +123,6 @@ impl Cache {
 
 /// Invalidates a prefix, or flushes the namespace if there is none.
 async fn clear(node: &ClusterNode, namespace: NamespaceId, prefix: Option<&'static str>) {
-    // Before the cluster version has risen, both release the lock.
-    if !node.requests().spares_locks() {
-        return;
-    }
-
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let _ = match prefix {
         Some(prefix) => node.invalidate(vec![Invalidation::Prefix(namespace, prefix.into())], deadline).await,

@@ -15,7 +15,6 @@ use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::key::NamespaceId;
-use quorate_primitives::version::ClusterVersion;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 
@@ -353,8 +352,7 @@ impl Executor<'_> {
             Ok(Plan::Read { ref reads, .. })
                 if !run.writes.is_empty()
                     && spec.has(Property::CountsRanks)
-                    && let [(key, _)] = &reads[..]
-                    && node.storage().cluster_version() >= ClusterVersion::V4 =>
+                    && let [(key, _)] = &reads[..] =>
             {
                 run.push_logged_count(row, key.clone());
             }

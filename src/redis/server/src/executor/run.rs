@@ -279,7 +279,7 @@ mod tests {
             let frame: Frame = line.split(' ').map(Bytes::from).collect();
             command_table::find(&frame[0]).unwrap().is_cheap_read(&frame)
         };
-        assert_eq!(["GET k", "HGETALL k", "GETBIT k 0"].map(is_cheap), [true; 3]);
-        assert_eq!(["BITCOUNT k", "BITFIELD_RO k GET u8 0", "LPOS k x"].map(is_cheap), [false; 3]);
+        assert_eq!(["GET k", "HGETALL k", "GETBIT k 0", "BITFIELD_RO k GET u8 0"].map(is_cheap), [true; 4]);
+        assert_eq!(["BITCOUNT k", "LPOS k x"].map(is_cheap), [false; 2]);
     }
 }

@@ -190,11 +190,8 @@ impl Overlay {
         }
 
         // Locks stay out of the read set, so that their renewals cause no conflicts.
-        let spares_locks = self.node.requests().spares_locks();
-        if spares_locks {
-            let locks = self.stored_locks(&keys)?;
-            keys.retain(|key| self.scratch.has(key) || !locks.contains_key(key));
-        }
+        let locks = self.stored_locks(&keys)?;
+        keys.retain(|key| self.scratch.has(key) || !locks.contains_key(key));
 
         // A flush names no keys, so it is not confined to the slot of a Redis Cluster client.
         let runtime = self.runtime.clone();
@@ -206,10 +203,8 @@ impl Overlay {
 
         // The script may have used a lock before, and a key may have become one before it was loaded. If a
         // key has changed since, the commit fails.
-        if spares_locks {
-            let locks = self.stored_locks(&keys)?;
-            keys.retain(|key| !self.scratch.is_lock(key, locks.get(key).copied()));
-        }
+        let locks = self.stored_locks(&keys)?;
+        keys.retain(|key| !self.scratch.is_lock(key, locks.get(key).copied()));
 
         for key in keys {
             self.apply(&Command::Delete(Delete { key, condition: Condition::None }), 0)?;
