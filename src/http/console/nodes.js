@@ -92,7 +92,7 @@ const COLUMNS = [
   { title: 'Memory', make: memoryCell },
   { title: 'Disk', number: true, text: (node) => format.bytes(node.disk_bytes) },
   { title: 'Disk free', number: true, text: (node) => format.bytes(node.disk_free_bytes) },
-  { title: 'Version', text: ({ version }) => version || '–' },
+  { title: 'Version', text: ({ version, commit }) => (commit ? `${version} (${commit})` : version || '–') },
   { title: 'Actions', make: actionsCell },
 ];
 

@@ -322,6 +322,9 @@ impl Facts {
             self.add("membership", leader, format!("Node {node} is being drained{why}."), None);
         }
 
+        let risen = format!("The cluster version has risen to {}.", metadata.cluster_version);
+        self.add("version", leader, risen, None);
+
         for operation in &metadata.operations {
             self.add_keyed(
                 "operation",

@@ -128,7 +128,7 @@ pub(crate) fn nodes(nodes: &[NodeView]) -> String {
             node.http.clone(),
             node.zone.clone(),
             state(node),
-            node.version.clone(),
+            node.build(),
             or_unknown(node.leads, |groups| groups.to_string()),
             or_unknown(node.replicas, |groups| groups.to_string()),
             or_unknown(node.memory_bytes.zip(node.memory_max_bytes), |(used, most)| format_usage(used, most)),
@@ -252,6 +252,12 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
 1      -       2     1,2,3   -         16384
 ";
         assert_eq!(render(&cluster()), expected);
+    }
+
+    #[test]
+    fn shows_each_nodes_commit() {
+        let built = NodeView { commit: Some("51aa4a1f4c2e".into()), ..active(1, "a:1", "a") };
+        assert!(nodes(&[built]).contains("  active  0.1.0 (51aa4a1f4c2e)  1 "));
     }
 
     #[test]

@@ -128,7 +128,7 @@ fn diff_items<T>(
 }
 
 fn node(node: &NodeView) -> String {
-    let version = if node.version.is_empty() { String::new() } else { format!(" {}", node.version) };
+    let version = if node.version.is_empty() { String::new() } else { format!(" {}", node.build()) };
     format!("{}{version}", super::state(node))
 }
 
