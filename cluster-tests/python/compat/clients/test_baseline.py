@@ -1,7 +1,8 @@
 """Programs that were written for the baseline must keep working, or CHANGELOG.md must say how to change them.
 
 The baseline is the commit in BASELINE or in .ci/baseline, and --upgrade names its binary. Its book's examples run with
-the present server, command line and clients. Its clients and its command line run against the present server.
+the present server, command line and clients. Its clients and its command line run against the present server. The
+examples and the clients of EARLIER_RELEASES do too.
 """
 
 import argparse
@@ -24,6 +25,7 @@ from support.processes import run
 pytestmark = pytest.mark.upgrade
 
 ALLOWED_FAILURES = Path(__file__).with_name("baseline-failures.tsv")
+EARLIER_RELEASES: list[str] = ["9a5cc02cda8009d109a34aa50bf4bd4eaaf8f5c6"]
 # The Rust client's driver would need another build of the baseline. The command line is built on that client.
 CLIENTS = "redis-py,redis-py-asyncio,ioredis,node-redis,python-http,python-http-asyncio,node-http,go"
 CLIENT_TESTS = [
@@ -37,9 +39,15 @@ HASH_DIGITS_MIN = 8
 environment = test_docs.environment
 
 
-@pytest.fixture(scope="module")
-def commit() -> str:
-    name = os.environ.get("BASELINE") or (ROOT / ".ci/baseline").read_text().strip()
+@pytest.fixture(scope="module", params=["baseline", *EARLIER_RELEASES], ids=lambda name: name[:HASH_DIGITS_MIN])
+def commit(request: pytest.FixtureRequest) -> str:
+    name = request.param
+    if name == "baseline":
+        name = os.environ.get("BASELINE") or (ROOT / ".ci/baseline").read_text().strip()
+
+    # A shallow clone may lack the commit.
+    if run("git", "cat-file", "-e", f"{name}^{{commit}}", cwd=ROOT, status=None).returncode:
+        run("git", "fetch", "--quiet", "origin", name, cwd=ROOT)
     return run("git", "rev-parse", f"{name}^{{commit}}", cwd=ROOT).stdout.strip()
 
 
@@ -53,21 +61,23 @@ def source(testbed: Testbed, commit: str) -> Path:
     return tree
 
 
-def allowed_failures() -> dict[str, str]:
-    """Returns the title of the step for each listed example."""
+def allowed_failures(commit: str) -> dict[str, str]:
+    """Returns the title of the step for each listed example of this commit."""
     lines = [line for line in ALLOWED_FAILURES.read_text().splitlines() if line and not line.startswith("#")]
-    assert all(line.count("\t") == 1 for line in lines), f"each line of {ALLOWED_FAILURES.name} needs exactly one tab"
-    return dict(line.split("\t") for line in lines)
+    assert all(line.count("\t") == 2 for line in lines), f"each line of {ALLOWED_FAILURES.name} needs exactly two tabs"
+    rows = [line.split("\t") for line in lines]
+    return {example: step for release, example, step in rows if commit.startswith(release)}
 
 
 def upgrading_steps(changelog: str, commit: str) -> set[str]:
-    """Returns the titles of the steps that "Upgrading" has for users of this commit."""
+    """Returns the titles of the steps that "Upgrading" has for users of this commit, in its part and in the newer ones."""
     section = re.search(r"^## Upgrading\n(.*?)(?=^## |\Z)", changelog, re.M | re.S)
     assert section, 'CHANGELOG.md has no section "Upgrading"'
 
     parts = re.split(r"^### ", section[1], flags=re.M)
-    own = [part for part in parts if part.startswith(f"From `{commit[:HASH_DIGITS_MIN]}")]
-    return {title for part in own for title in re.findall(r"^- \*\*(.+?)\.\*\*", part, re.M)}
+    own = [at for at, part in enumerate(parts) if part.startswith(f"From `{commit[:HASH_DIGITS_MIN]}")]
+    applicable = parts[: own[0] + 1] if own else []
+    return {title for part in applicable for title in re.findall(r"^- \*\*(.+?)\.\*\*", part, re.M)}
 
 
 def objections(failures: dict[str, str], allowed: dict[str, str], steps: set[str]) -> list[str]:
@@ -84,7 +94,8 @@ def book_pages(source: Path) -> list[Path]:
 
 
 def test_example_may_fail_only_beside_an_existing_step() -> None:
-    changelog = "## Upgrading\n### From `aaaaaaaa`\n- **Old.** Text\n### From `bbbbbbbbb`\n- **New.** Text\n## 0.1.0\n"
+    changelog = "## Upgrading\n### From `bbbbbbbbb`\n- **New.** Text\n### From `aaaaaaaa`\n- **Old.** Text\n## 0.1.0\n"
+    assert upgrading_steps(changelog, "a" * 40) == {"New", "Old"}
     steps = upgrading_steps(changelog, "b" * 40)
     failures = {"a.md:1": "wrong output"}
 
@@ -119,7 +130,7 @@ def test_examples_of_the_baseline_work(
             failures |= of_page
 
     steps = upgrading_steps((ROOT / "CHANGELOG.md").read_text(), commit)
-    if found := objections(failures, allowed_failures(), steps):
+    if found := objections(failures, allowed_failures(commit), steps):
         pytest.fail("\n".join([*found, f"{ALLOWED_FAILURES.name} explains how to list an example"]), pytrace=False)
 
 

@@ -1,5 +1,5 @@
-"""A mixed cluster: three nodes are upgraded one at a time from the binary of --upgrade. One test holds the cluster
-version back and rolls the nodes back, and another lets the version rise.
+"""A mixed cluster: three nodes are upgraded one at a time from the binary of --upgrade. One test keeps the cluster
+version and rolls the nodes back, and another lets the version rise.
 
 Two loads run throughout. The Python HTTP client records a history, which must be linearizable, and none of its calls may
 fail. The workers of command_load.py send all kinds of commands, after which the replicas must be identical.
@@ -24,7 +24,7 @@ import pytest
 from compat.clients.command_load import KEYS, Commands, Worker, connect, execute
 from compat.packages.harness import Origin, Scenario, Target
 from compat.packages.workload import Workload
-from support import ROOT, TARGET
+from support import NEWEST_VERSION, ROOT, TARGET
 from support.cluster import Cluster, Node, Testbed
 from support.prerequisites import server_binary
 from support.processes import run
@@ -46,19 +46,20 @@ OLDER_BUILD, NOT_CONNECTED, SETTING = "older build", "not connected", "--cluster
 
 
 class Versions(NamedTuple):
-    """The cluster version at which each binary starts a new cluster."""
+    """The old binary's cluster version, the new binary's newest one, and the one that it allows by default."""
 
     old: int
     new: int
+    default: int
 
 
 @pytest.fixture(scope="module")
 def versions(options: argparse.Namespace) -> Versions:
     def version_of(binary: Path) -> int:
         with Testbed() as testbed:
-            return Cluster(testbed, size=1, groups=1, binary=binary).start().node(1).stored_version()
+            return Cluster(testbed, size=1, groups=1, binary=binary, opts_in=False).start().node(1).stored_version()
 
-    versions = Versions(version_of(options.upgrade), version_of(server_binary()))
+    versions = Versions(version_of(options.upgrade), NEWEST_VERSION, version_of(server_binary()))
     assert versions.new - versions.old in (0, 1), f"the version may rise only once after the baseline: {versions}"
     return versions
 
@@ -100,7 +101,9 @@ class MixedCluster:
         self.versions = versions
         self.binaries = {"old": old, "new": new}
         self.mutants = {"old": "", "new": mutant}
-        self.cluster = Cluster(testbed, groups=DATA_GROUPS, binary=old).start()
+        self.cluster = Cluster(testbed, groups=DATA_GROUPS, binary=old, opts_in=False).start()
+        # The --cluster-version-max of a new binary whose test chooses none.
+        self.version_max = None
         # The loads use the founders. `builds` also has the members that join later.
         self.nodes = list(self.cluster.nodes)
         self.builds = dict.fromkeys(self.nodes, "old")
@@ -126,7 +129,7 @@ class MixedCluster:
 
         # The old binary gets the variable too, as it does when only the image of a Helm release is rolled back.
         node.env.pop("QUORATE_CLUSTER_VERSION_MAX", None)
-        if version_max:
+        if version_max := version_max or (self.version_max if build == "new" else None):
             node.env["QUORATE_CLUSTER_VERSION_MAX"] = version_max
 
     def restart_with(self, node: Node, build: str, version_max: int | None = None) -> None:
@@ -307,19 +310,23 @@ class Upgrade(contextlib.AsyncExitStack):
     async def upgrade_and_roll_back(self):
         cluster = self.cluster
         await self.step("took a backup", cluster.back_up)
-        old, new = cluster.versions
+
+        # Until the new version is released, the default settings must keep a rollback possible.
+        old, _, default = cluster.versions
+        version_max = old if default > old else None
         for build in ("new", "old"):
             for node in cluster.nodes:
-                await self.step(f"restarted {node.name}", cluster.restart_with, node, build, old)
+                await self.step(f"restarted {node.name}", cluster.restart_with, node, build, version_max)
                 if cluster.nodes_with("old") and cluster.nodes_with("new"):
                     await self.use_both_binaries()
-                elif build == "new" and new > old:
-                    await self.expect_holds(dict.fromkeys(cluster.nodes, SETTING))
+                elif build == "new":
+                    await self.expect_holds(dict.fromkeys(cluster.nodes, SETTING) if version_max else {})
 
     async def expect_holds(self, holds: dict[Node, str]) -> None:
         await asyncio.to_thread(self.cluster.expect_version, self.cluster.versions.old, holds)
 
     async def raise_version(self) -> None:
+        self.cluster.version_max = self.cluster.versions.new
         await self.step("took a backup", self.cluster.back_up)
         last = await self.hold_version_in_every_way()
 
@@ -433,6 +440,33 @@ def test_version_rises_once_no_member_holds_it_back(
     if versions.new == versions.old:
         pytest.skip(f"both binaries have version {versions.new}")
     upgrade_under_load(Upgrade.raise_version, testbed, options.upgrade, versions, driver, checker)
+
+
+def test_cluster_that_the_baseline_holds_back_needs_a_full_stop(
+    testbed: Testbed, options: argparse.Namespace, versions: Versions
+) -> None:
+    cluster = Cluster(testbed, binary=options.upgrade, opts_in=False)
+    for node in cluster.nodes:
+        node.env["QUORATE_CLUSTER_VERSION_MAX"] = versions.old - 1
+    first, *others = cluster.start().nodes
+    first.api("PUT", "/v1/kv/default/before", {"value": 1})
+
+    def install_new(node: Node) -> None:
+        node.stop()
+        node.command[0] = server_binary()
+        del node.env["QUORATE_CLUSTER_VERSION_MAX"]
+
+    install_new(first)
+    assert first.start().wait() != 0
+    assert f"runs version {versions.old}; stop all nodes first" in first.output(), first.tail()
+    assert first.stored_version() == versions.old - 1
+    others[0].api("PUT", "/v1/kv/default/during", {"value": 2})
+
+    for node in others:
+        install_new(node)
+    for node in cluster.start().nodes:
+        assert [node.api("GET", f"/v1/kv/default/{key}")["value"] for key in ("before", "during")] == [1, 2]
+        node.wait_until("has the default version", lambda: node.stored_version() == versions.default)
 
 
 def test_change_to_apply_in_one_binary_is_caught(testbed, options, versions, driver, checker):
