@@ -69,7 +69,9 @@ tls:
   enabled: true
   # Secret with tls.crt, tls.key and ca.crt. Default: NAME-tls.
   secretName: ""
-  # A cert-manager issuer that fills the secret, such as {kind: ClusterIssuer, name: internal-ca}.
+  # A cert-manager issuer that fills the secret, such as {kind: Issuer, name: quorate-ca}. Its CA must serve only this release,
+  # because any server certificate of that CA can act as a node. To change the issuer of an existing release, follow
+  # "Changing the CA" in docs/operations/kubernetes.md.
   issuerRef: {}
 
 auth:

@@ -7,7 +7,7 @@ image: {repository: registry.example/quorate, tag: "0.1"}
 imagePullSecrets: [{name: registry}]
 storage: {className: ssd}
 settings: {threads: 2, resp-connections: 1000000, ordered-pipelines: false, log: "info,openraft=warn"}
-tls: {issuerRef: {kind: ClusterIssuer, name: internal-ca}}
+tls: {issuerRef: {kind: Issuer, name: quorate-ca}}
 auth: {secretName: credentials}
 backup: {s3: "s3://bucket/quorate", secretName: s3}
 metrics: {tokenSecretName: metrics, serviceMonitor: true, alerts: true, labels: {release: prometheus}}
