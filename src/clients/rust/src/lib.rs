@@ -163,6 +163,8 @@ pub struct Client {
     has_discovery: bool,
     fails_fast: bool,
     shares_reads: bool,
+    /// The id of the only cluster that may serve the requests.
+    cluster_id: Option<HeaderValue>,
 }
 
 /// The state that all calls of a client update.
@@ -261,6 +263,7 @@ impl Client {
             has_discovery: options.discovery,
             fails_fast: false,
             shares_reads: true,
+            cluster_id: None,
         }
     }
 
@@ -282,6 +285,14 @@ impl Client {
     /// This suits interactive tools, whose user may have mistyped the address.
     pub fn fail_fast(self) -> Self {
         Self { fails_fast: true, ..self }
+    }
+
+    /// Returns a client whose requests name a cluster. An address that belongs to another cluster then
+    /// counts as unreachable. Mirrors need this.
+    #[doc(hidden)]
+    pub fn in_cluster(&self, id: HeaderValue) -> Self {
+        // A shared read could be sent by a clone that names no cluster.
+        Self { cluster_id: Some(id), shares_reads: false, ..self.clone() }
     }
 
     /// Returns a client for requests that no call waits for, which the attempt hook does not report.

@@ -419,7 +419,7 @@ impl<'a> Call<'a> {
         if let Some(token) = &self.token {
             sent.insert(header::AUTHORIZATION, token.clone());
         }
-        if let Some(cluster_id) = &candidate.cluster_id {
+        if let Some(cluster_id) = self.client.cluster_id.as_ref().or(candidate.cluster_id.as_ref()) {
             sent.insert(headers::CLUSTER_ID, cluster_id.clone());
         }
         if let Some(Identity { key, valid_until_ms }) = self.identity {
@@ -481,9 +481,9 @@ impl<'a> Call<'a> {
             self.replace_cluster_time();
         }
 
-        // A request to a discovered address names the expected cluster, and a node of another cluster
-        // refuses it with 421 (Misdirected Request).
-        let is_foreign = is_discovered && status == 421;
+        // A request to a discovered address names the expected cluster, as does each of a client that is tied
+        // to one. A node of another cluster refuses it with 421 (Misdirected Request).
+        let is_foreign = (is_discovered || self.client.cluster_id.is_some()) && status == 421;
         if self.expect == Expect::ClusterTime && cluster_time_ms.is_some() && !is_foreign {
             if problem.status >= 500 {
                 endpoint.avoid();
@@ -505,7 +505,7 @@ impl<'a> Call<'a> {
 
         if is_foreign {
             endpoint.report_foreign();
-            let detail = "the discovered address belongs to another cluster".to_owned();
+            let detail = "the address belongs to another cluster".to_owned();
             self.record(ClientError::Unreachable { endpoint: url, detail, is_untrusted: false });
             self.plan_retry();
         } else {
