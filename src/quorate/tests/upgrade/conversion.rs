@@ -1,17 +1,19 @@
-//! The conversion of a data directory of format 1 survives a crash at any step, and changes nothing unless it
-//! can succeed.
+//! The conversion of a data directory of format 1 or 3 survives a crash at any step, and changes nothing
+//! unless it can succeed.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 
 use quorate_primitives::version::ClusterVersion;
 use serde_json::Value;
 
-use super::fixture_cluster::{FixtureCluster, assert_replicas_are_equal};
-use super::incompatible_peer::refuse_as_version_1;
-use super::{files_in, fixtures_of};
+use super::fixture_cluster::FixtureCluster;
+use super::fixtures_of;
+use super::incompatible_peer::respond_as_build;
 use crate::support::machine::{PRODUCTION, quorate};
+
+/// The formats at which this build does not run.
+const CONVERTED: [u16; 2] = [1, 3];
 
 /// Starts a node until its conversion has done `step` steps, and kills it there. Returns the name of that
 /// step, or `None` if the conversion has fewer.
@@ -32,80 +34,86 @@ async fn kill_at(cluster: &mut FixtureCluster, id: usize, step: usize) -> Option
     Some(last["fields"]["what"].as_str().unwrap().to_owned())
 }
 
-fn identity(data: &Path) -> Value {
-    serde_json::from_slice(&fs::read(data.join("node.json")).unwrap()).unwrap()
-}
-
+/// Kills the conversion of node 3, which has entries that no other node has, after each of its steps. Returns
+/// the steps that followed the first change of the original.
+///
 /// Each start does one step more than the one before, until the original begins to change. From then on, a
 /// start skips what is done, so its second step is the next one.
-#[tokio::test(flavor = "multi_thread")]
-async fn conversion_that_is_killed_at_each_step_loses_nothing() {
-    let mut cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
-    let mut steps = BTreeSet::new();
+async fn kill_at_each_step(format: u16) -> BTreeSet<String> {
+    let mut cluster = FixtureCluster::unpack(&fixtures_of(format)).await;
 
-    // Node 3 has entries that no other node has.
+    let mut steps = BTreeSet::new();
     for step in 1.. {
         steps.insert(kill_at(&mut cluster, 3, step).await.unwrap());
-        if identity(&cluster.data(3))["format_version"] != 1 {
+        if cluster.identity(3)["format_version"] != format {
             break;
         }
     }
+    assert!(steps.contains("made a copy") && steps.contains("checked a copy"), "{steps:?}");
+
     let mut steps_in_place = BTreeSet::new();
-    while identity(&cluster.data(3))["cluster_version"] == 1 {
+    while cluster.identity(3)["cluster_version"] == 1 {
         steps_in_place.insert(kill_at(&mut cluster, 3, 2).await.unwrap());
     }
 
-    let in_place = ["converted a log segment", "converted a snapshot", "raised the cluster version"];
-    assert!(steps_in_place.iter().eq(in_place), "{steps_in_place:?}");
-    assert!(steps.contains("made a copy") && steps.contains("checked a copy"), "{steps:?}");
-
-    let nodes = cluster.start().await;
-    cluster.assert_contents(&nodes).await;
-    assert_replicas_are_equal(&nodes[0]).await;
+    // The nodes allow the newest version, but reach it only by a rise.
+    for field in ["format_version", "cluster_version"] {
+        assert_eq!(cluster.identity(3)[field], ClusterVersion::PREVIOUS.0, "{field}");
+    }
+    cluster.assert_opens_whole(ClusterVersion::NEWEST).await;
     assert!(!cluster.data(3).join("conversion-trial").exists());
+    steps_in_place
 }
 
-/// Asserts that node 1 refuses to start for `reason`, and changes none of its files.
-async fn assert_refused_unchanged(cluster: &FixtureCluster, reason: &str) {
-    let before = files_in(&cluster.data(1));
-    let log = cluster.spawn(1).failure().await;
-    assert!(log.contains(reason), "{log}");
+#[tokio::test(flavor = "multi_thread")]
+async fn conversion_that_is_killed_at_each_step_loses_nothing() {
+    let in_place = ["converted a log segment", "converted a snapshot", "raised the cluster version"];
+    let steps = kill_at_each_step(1).await;
+    assert!(steps.iter().eq(in_place), "{steps:?}");
+}
 
-    // The only file that a start adds is the empty one that it locks.
-    let mut after = files_in(&cluster.data(1));
-    after.retain(|path, contents| before.contains_key(path) || !contents.is_empty());
-    assert!(after == before, "{:?} became {:?}", before.keys(), after.keys());
+#[tokio::test(flavor = "multi_thread")]
+async fn conversion_of_format_3_changes_the_original_in_one_step() {
+    assert_eq!(kill_at_each_step(3).await, BTreeSet::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_that_cannot_be_read_whole_is_refused_unchanged() {
-    let cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
-    let snapshots = cluster.data(1).join("snapshots");
-    fs::remove_dir_all(&snapshots).unwrap();
-    assert_refused_unchanged(&cluster, "was left unchanged").await;
+    for format in CONVERTED {
+        let cluster = FixtureCluster::unpack(&fixtures_of(format)).await;
+        fs::remove_dir_all(cluster.data(1).join("snapshots")).unwrap();
+        cluster.assert_refused_unchanged("was left unchanged").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_is_not_converted_while_an_older_peer_responds() {
-    let cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
-    let peer = cluster.machine.address(PRODUCTION[1]);
-    refuse_as_version_1(&peer).await;
-    assert_refused_unchanged(&cluster, &format!("the peer at {peer} runs version 1")).await;
+    for (format, build) in [(1, 1), (1, 4), (3, 3), (3, 4)] {
+        let cluster = FixtureCluster::unpack(&fixtures_of(format)).await;
+        let peer = cluster.machine.address(PRODUCTION[1]);
+        respond_as_build(&peer, build).await;
+        cluster.assert_refused_unchanged(&format!("the peer at {peer} runs version {build}")).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_is_not_converted_if_the_operator_expects_a_rollback() {
-    let mut cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
-    cluster.machine.flags.push(format!("--cluster-version-max={}", ClusterVersion::PREVIOUS));
-    assert_refused_unchanged(&cluster, "cannot be rolled back").await;
+    let mut cluster = FixtureCluster::unpack(&fixtures_of(3)).await;
+    cluster.machine.flags.push("--cluster-version-max=3".to_owned());
+    cluster.assert_refused_unchanged("cannot be rolled back").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repair_refuses_a_directory_that_is_not_converted() {
-    let cluster = FixtureCluster::unpack(&fixtures_of(1)).await;
-    let output = quorate().arg("repair").arg("--data-dir").arg(cluster.data(1)).output().unwrap();
+    for format in CONVERTED {
+        let cluster = FixtureCluster::unpack(&fixtures_of(format)).await;
+        let output = quorate().arg("repair").arg("--data-dir").arg(cluster.data(1)).output().unwrap();
 
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && message.contains("start `quorate serve` on it once"), "{message}");
-    assert_eq!(identity(&cluster.data(1))["format_version"], 1);
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && message.contains("start `quorate serve` on it once"),
+            "{message}"
+        );
+        assert_eq!(cluster.identity(1)["format_version"], format);
+    }
 }

@@ -10,12 +10,13 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use quorate_primitives::version::ClusterVersion;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::net::TcpSocket;
 
 use super::contents::{NAMES, assert_node_contents, assert_token_only_reads, root_client};
-use super::unpack;
+use super::{files_in, unpack};
 use crate::support::machine::{Machine, Node, PRODUCTION};
 use crate::support::{AuthProcess, Client, eventually, own_loopback};
 
@@ -83,6 +84,11 @@ impl FixtureCluster {
         self.machine.data(CLUSTER, id)
     }
 
+    /// Returns the `node.json` of node 1, 2 or 3.
+    pub(super) fn identity(&self, id: usize) -> Value {
+        serde_json::from_slice(&fs::read(self.data(id).join("node.json")).unwrap()).unwrap()
+    }
+
     /// Starts one node at its port of [`PRODUCTION`], and does not wait for it.
     pub(super) fn spawn(&self, id: usize) -> Node {
         self.machine.spawn(CLUSTER, id, &PRODUCTION)
@@ -102,6 +108,31 @@ impl FixtureCluster {
         let second = self.spawn(2);
         second.ready().await;
         [first, second, third]
+    }
+
+    /// Starts the cluster, and asserts that it reaches `version` with everything in it.
+    pub(super) async fn assert_opens_whole(&self, version: ClusterVersion) {
+        let nodes = self.start().await;
+        eventually(&format!("every node has version {version}"), async || {
+            (1..=3).all(|id| self.identity(id)["cluster_version"] == version.0).then_some(())
+        })
+        .await;
+
+        self.assert_contents(&nodes).await;
+        assert_replicas_are_equal(&nodes[0]).await;
+        assert!((1..=3).all(|id| self.identity(id)["format_version"] == version.0));
+    }
+
+    /// Asserts that node 1 refuses to start for `reason`, and changes none of its files.
+    pub(super) async fn assert_refused_unchanged(&self, reason: &str) {
+        let before = files_in(&self.data(1));
+        let log = self.spawn(1).failure().await;
+        assert!(log.contains(reason), "{log}");
+
+        // The only file that a start adds is the empty one that it locks.
+        let mut after = files_in(&self.data(1));
+        after.retain(|path, contents| before.contains_key(path) || !contents.is_empty());
+        assert!(after == before, "{:?} became {:?}", before.keys(), after.keys());
     }
 
     /// Asserts that each node has everything. A node serves linearizable reads from its own replicas.

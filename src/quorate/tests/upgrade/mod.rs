@@ -10,6 +10,7 @@ mod contents;
 mod conversion;
 mod fixture_cluster;
 mod incompatible_peer;
+mod interrupted_upgrade;
 mod single_node;
 
 use std::collections::BTreeMap;
@@ -17,27 +18,30 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_primitives::version::PROTOCOL_VERSION;
+use quorate_primitives::version::ClusterVersion;
 use tempfile::TempDir;
 
-/// The parent of a directory `vN` for each version N that has fixtures.
+/// The parent of a directory `vN` for each released version N.
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+
+/// The variable that gives a node the default of `--cluster-version-max`. An empty one counts as unset.
+const DEFAULT_VERSION: (&str, String) = ("QUORATE_CLUSTER_VERSION_MAX", String::new());
 
 /// Returns the directory with the fixtures of a version.
 pub(super) fn fixtures_of(version: u16) -> PathBuf {
     Path::new(FIXTURES).join(format!("v{version}"))
 }
 
-/// Returns the fixtures of every version, newest first. It prints each, so that a failure names its version.
+/// Returns the fixtures of every released version, newest first. It prints each, so that a failure names its
+/// version.
 #[expect(clippy::print_stderr, reason = "the test harness shows the output only after a failure")]
 pub(super) fn all_fixtures() -> impl Iterator<Item = PathBuf> {
-    assert!(
-        fixtures_of(PROTOCOL_VERSION).exists(),
-        "version {PROTOCOL_VERSION} has no fixtures; run .ci/record"
-    );
-
-    let existing = (1..=PROTOCOL_VERSION).rev().map(fixtures_of).filter(|fixtures| fixtures.exists());
-    existing.inspect(|fixtures| eprintln!("opening {}", fixtures.display()))
+    ClusterVersion::all_released().rev().map(|version| {
+        let fixtures = fixtures_of(version.0);
+        assert!(fixtures.exists(), "the released version {version} has no fixtures; restore them from Git");
+        eprintln!("opening {}", fixtures.display());
+        fixtures
+    })
 }
 
 /// Unpacks one archive of the fixtures into a new directory.
