@@ -23,6 +23,7 @@ mod fill_lease;
 mod handlers;
 mod header_map;
 mod idempotency;
+mod json_line;
 mod json_object;
 mod key_path;
 mod key_request;
@@ -49,6 +50,7 @@ use std::sync::Arc;
 use quorate_cluster::ClusterNode;
 
 pub use handlers::{openapi, routes};
+pub use json_line::{fits_a_line, json_line};
 pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use response::{entry_json, write_exported};
 pub use route::{HttpRoute, RouteAccess};

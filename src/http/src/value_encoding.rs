@@ -28,6 +28,7 @@ use quorate_state::command::Content;
 use serde_json::value::RawValue;
 
 use crate::collections::CollectionView;
+use crate::json_line::fits_a_line;
 use crate::json_object::{JsonObject, field};
 
 const OCTET_STREAM: &str = "application/octet-stream";
@@ -115,11 +116,13 @@ impl<'a> ValueView<'a> {
         view.unwrap_or_else(|| Self::text_or_base64(bytes))
     }
 
-    /// Like [`Self::new`], but returns JSON with whitespace as a string. An import would remove the
-    /// whitespace, and a line break would split the line of an export.
+    /// Like [`Self::new`], but returns JSON as a string if its bytes would change otherwise. An import
+    /// removes whitespace, and an export escapes whatever could split its line.
     pub(crate) fn exact(bytes: &'a [u8], content: &'a Content) -> Self {
         match Self::new(bytes, content) {
-            Self::Json(json) if compact(json.get()).as_bytes() != bytes => Self::text_or_base64(bytes),
+            Self::Json(json) if compact(json.get()).as_bytes() != bytes || !fits_a_line(json.get()) => {
+                Self::text_or_base64(bytes)
+            }
             view => view,
         }
     }
@@ -170,7 +173,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 }
 
 /// Removes the whitespace outside the strings of valid JSON.
-fn compact(json: &str) -> String {
+pub(crate) fn compact(json: &str) -> String {
     let mut in_string = false;
     let mut escaped = false;
     let keep = |c: &char| {

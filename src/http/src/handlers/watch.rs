@@ -2,7 +2,7 @@
 //!
 //! Each event id is a cursor (a position in the feed), followed by a dot and the namespace's Redis database
 //! number unless that is 0. A client can resume on any node by sending the last id in `Last-Event-ID`. A
-//! `reset` event notifies the client that it may have missed changes.
+//! `reset` event notifies the client that it may have missed changes. The data of an event is always one line.
 
 use std::io::Write;
 use std::time::Duration;
@@ -28,6 +28,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::AppState;
 use crate::extract::{DataRequest, NamespacePath};
+use crate::json_line::rewrite_as_line;
 use crate::json_object::{field, write_object};
 use crate::limits::WATCH_ENDS_WITHIN;
 use crate::problem::{ApiResult, Problem, in_namespace};
@@ -309,6 +310,8 @@ fn write_event(
         write!(out, ".{namespace}").map_err(serde_json::Error::io)?;
     }
     out.extend(b"\ndata: ");
+
+    let data_start = out.len();
     match event {
         WatchEvent::Changed(delivered) => write_change(out, delivered, shows_tags)?,
         WatchEvent::Progress(known) => {
@@ -322,6 +325,8 @@ fn write_event(
         }
         WatchEvent::Reset => out.extend(b"{}"),
     }
+    rewrite_as_line(out, data_start);
+
     out.extend(b"\n\n");
     Ok(())
 }

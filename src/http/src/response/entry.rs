@@ -7,6 +7,7 @@ use quorate_state::map::Entry;
 use quorate_state::rdb::RdbValue;
 
 use super::remaining_ms;
+use crate::json_line::rewrite_as_line;
 use crate::json_object::{JsonObject, field, write_object};
 use crate::value_encoding::{ValueView, encode_base64};
 
@@ -62,8 +63,8 @@ pub fn entry_json(entry: &Entry) -> serde_json::Result<serde_json::Value> {
     serde_json::from_slice(&text)
 }
 
-/// Appends a key and its entry as JSON, for `quorate export`. Everything that an import needs is preserved.
-/// The entry's timestamps must be in Unix milliseconds.
+/// Appends a key and its entry as one line of JSON, for `quorate export`. Everything that an import needs is
+/// preserved. The entry's timestamps must be in Unix milliseconds.
 ///
 /// # Errors
 /// If the serialisation of the value fails. `out` then ends with invalid JSON.
@@ -73,6 +74,7 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
         matches!(collection, Collection::Stream(_)) || entry.content.field_expiry_time().is_some()
     };
 
+    let start = out.len();
     write_object(out, |object| {
         add_key(object, key);
         add_type(object, entry);
@@ -87,5 +89,7 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
         if let Some(expiry_time) = entry.expiry_time {
             object.number(field!("expires_at_ms"), expiry_time.as_ms());
         }
-    })
+    })?;
+    rewrite_as_line(out, start);
+    Ok(())
 }
