@@ -7,6 +7,7 @@
 import type { Backend, Lookup, Reader } from "./backend.js";
 import { CacheFull, CacheUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
+import { refuseObjectText } from "./object-text.js";
 import { callable, integer, invalid, list, settings, text } from "./options.js";
 import type { Awaitable, LoadCallOptions, LoaderOptions, LoadOptions, Settings, Tags } from "./options.js";
 import { abortable, aborted, throwIfAborted, type Wait } from "./waiting.js";
@@ -82,18 +83,32 @@ export abstract class LoadingCache {
     return (await abortable(this.#getMany(requested, loader, call), call.signal)) as Map<string, NonNullable<T>>;
   }
 
-  /** Returns a cached version of a function. `key` and `tags` are computed from the arguments of each call. */
-  wrap<A extends unknown[], T>(
-    loader: (...args: A) => Awaitable<T>,
-    options: LoadOptions & { key: (...args: NoInfer<A>) => string; tags?: Tags | ((...args: NoInfer<A>) => Tags) },
-  ): (...args: A) => Promise<NonNullable<T> | null> {
+  /**
+   * Returns a cached version of a function or a method. `key` and `tags` are computed from the arguments and the `this`
+   * of each call, which throws a `TypeError` if an object has become a text such as `[object Object]` in them.
+   */
+  wrap<A extends unknown[], T, This = unknown>(
+    loader: (this: This, ...args: A) => Awaitable<T>,
+    options: LoadOptions & {
+      key: (this: NoInfer<This>, ...args: NoInfer<A>) => string;
+      tags?: Tags | ((this: NoInfer<This>, ...args: NoInfer<A>) => Tags);
+    },
+  ): (this: This, ...args: A) => Promise<NonNullable<T> | null> {
     callable("loader", loader);
     callable("key", options?.key);
-    const { key, tags, ...rest } = options;
+    const { key: keyOf, tags: tagsOf = [], ...rest } = options;
     settings(rest, this.#defaults);
-    return async (...args) => {
-      const call = { ...rest, tags: typeof tags === "function" ? tags(...args) : tags };
-      return this.getOrLoad(key(...args), () => loader(...args), call);
+
+    const load = (receiver: This, args: A) => {
+      const key = text("key", keyOf.apply(receiver, args));
+      const tags = list("tag", typeof tagsOf === "function" ? tagsOf.apply(receiver, args) : tagsOf);
+      refuseObjectText("key", key, receiver, args);
+      for (const tag of tags) refuseObjectText("tag", tag, receiver, args);
+
+      return this.getOrLoad(key, () => loader.apply(receiver, args), { ...rest, tags });
+    };
+    return async function (...args) {
+      return load(this, args);
     };
   }
 

@@ -197,6 +197,32 @@ test("the wrapper computes the key and the tags from the arguments", async (t) =
   assert.equal(add.mock.callCount(), 3);
 });
 
+test("the wrapper refuses an object that has become text in a key or a tag", async (t) => {
+  const [cache, prefix] = [new Cache(await clients.ioredis(t)), unique()];
+  const format = (page, user) => `${prefix}:${page}:${user}`;
+
+  for (const user of [{ id: 1 }, new (class User {})(), new Map(), Promise.resolve(1)]) {
+    await assert.rejects(cache.wrap(never, { key: format })(1, user), /^TypeError: invalid key .* argument 2 /);
+    const tagged = cache.wrap(never, { key: () => prefix, tags: (...args) => ["all", format(...args)] });
+    await assert.rejects(tagged(1, user), /^TypeError: invalid tag .* argument 2 /);
+  }
+  await assert.rejects(cache.wrap(never, { key: format })(1, [{ id: 1 }]), /^TypeError: invalid key /);
+
+  const search = cache.wrap(() => "found", { key: (query) => `${prefix}:${query.text}` });
+  assert.equal(await search({ text: "what is [object Object]?" }), "found");
+});
+
+test("the wrapper passes this to the function, the key and the tags", async (t) => {
+  const [cache, prefix] = [new Cache(await clients.ioredis(t)), unique()];
+  function name() {
+    return `${prefix}:${this.id}`;
+  }
+  const describe = cache.wrap(name, { key: name, tags: name });
+
+  const [first, second] = [{ id: 1, describe }, { id: 2, describe }];
+  assert.deepEqual([await first.describe(), await second.describe()], [`${prefix}:1`, `${prefix}:2`]);
+});
+
 test("bad arguments are named in the error", async (t) => {
   const client = await clients.ioredis(t);
   const cache = new Cache(client, { failOpen: true });

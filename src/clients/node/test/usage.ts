@@ -37,6 +37,14 @@ export async function use(signal: AbortSignal): Promise<unknown> {
   // @ts-expect-error: The wrapper has the parameters of the function.
   await cached("1");
 
+  const method = cache.wrap(function (this: { id: number }) { return findUser(this.id); }, {
+    key() { return `user:${this.id.toFixed()}`; },
+  });
+  const owner = { id: 1, method };
+  await owner.method();
+  // @ts-expect-error: The wrapper has the `this` of the function.
+  await method();
+
   await cache.invalidate(["users"]).catch((error) => error instanceof CacheUnavailable && error.cause);
   await cache.delete("user:1");
 

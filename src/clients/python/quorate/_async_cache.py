@@ -10,6 +10,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack, cast
 
+from . import _templates
 from ._backend import Backend
 from ._lock import BaseLock, checked_name
 from ._options import (
@@ -23,7 +24,6 @@ from ._options import (
     checked_key,
     distinct_keys,
     distinct_tags,
-    expand,
     milliseconds,
 )
 from ._read import Read
@@ -119,7 +119,7 @@ class BaseCache:
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
         """Caches a function's results. `key` and `tags` are format strings or functions of its arguments."""
         self._settings(**options)  # Reports invalid options before the first call.
-        formats = [] if callable(tags) else distinct_tags(tags)
+        tag_templates = tags if callable(tags) else distinct_tags(tags)
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
             signature = inspect.signature(function)
@@ -128,9 +128,9 @@ class BaseCache:
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
                 call = signature.bind(*args, **kwargs)
                 call.apply_defaults()  # This gives f(1), f(id=1) and a default of 1 the same key.
-                call_tags = expand(tags, call) if callable(tags) else [expand(tag, call) for tag in formats]
+                call_key, call_tags = _templates.key_of(key, call), _templates.tags_of(tag_templates, call)
                 load = functools.partial(function, *args, **kwargs)
-                return await self.get_or_load(expand(key, call), load, tags=call_tags, **options)
+                return await self.get_or_load(call_key, load, tags=call_tags, **options)
 
             return wrapper
 

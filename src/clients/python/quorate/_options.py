@@ -1,8 +1,7 @@
 """Options, which the README describes, and the validation of arguments."""
 
-import inspect
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar
 
@@ -104,7 +103,7 @@ def _json_or_raw(data: bytes) -> Any:
 
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except json.JSONDecodeError:  # JSON that exceeds a limit of the parser must not be mistaken for a string.
         return text
 
 
@@ -137,13 +136,3 @@ def distinct_keys(keys: Key | Iterable[Key]) -> list[Key]:
     if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
         return [checked_key(keys)]
     return list(dict.fromkeys(checked_key(key) for key in keys))
-
-
-def expand(template: str | Callable[..., Any], call: inspect.BoundArguments) -> Any:
-    """Computes a key or tags from the arguments of a decorated function."""
-    if callable(template):
-        return template(*call.args, **call.kwargs)
-    try:
-        return template.format(*call.args, **{**call.kwargs, **call.arguments})
-    except (KeyError, IndexError) as error:
-        raise ValueError(f"invalid format {template!r}: its fields must be among {call.signature}") from error

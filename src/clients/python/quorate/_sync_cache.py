@@ -90,7 +90,10 @@ class BaseCache:
     def cached(
         self, key: str | Callable[..., str], *, tags: Tags | Callable[..., Tags] = (), **options: Unpack[Options]
     ) -> Callable[[Callable[P, T]], Callable[P, T]]:
-        """Caches a function's results. `key` and `tags` are format strings or functions of its arguments."""
+        """Caches a function's results. `key` and `tags` are format strings or functions of its arguments.
+
+        A call raises TypeError if its key or a tag contains the memory address of an object.
+        """
 
         def decorate(function: Callable[P, T]) -> Callable[P, T]:
             if inspect.iscoroutinefunction(function):
