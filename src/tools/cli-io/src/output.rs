@@ -135,10 +135,20 @@ fn write(mut to: impl Write + AsFd, bytes: &[u8]) -> io::Result<()> {
 /// Escapes control characters, so that stored data cannot control the terminal. Newlines and tabs are
 /// harmless, and are kept.
 fn escape_controls(text: &str) -> String {
+    replace_controls(text, |control| control.escape_default().to_string())
+}
+
+/// Returns a message as a line of JSON. `serde_json` escapes only the control characters below U+0020.
+fn json_message(message: &Value) -> String {
+    replace_controls(&format!("{message}\n"), |control| format!("\\u{:04x}", u32::from(control)))
+}
+
+fn replace_controls(text: &str, escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() && !matches!(character, '\n' | '\t') {
-            escaped.extend(character.escape_default());
+        let is_control = character.is_control() || matches!(character, '\u{2028}' | '\u{2029}');
+        if is_control && !matches!(character, '\n' | '\t') {
+            escaped += &escape(character);
         } else {
             escaped.push(character);
         }
@@ -185,7 +195,7 @@ fn print_message(level: &str, prefix: &str, text: &str) {
 fn format_message(format: Format, level: &str, prefix: &str, text: &str) -> String {
     let text = redact_urls_in(text);
     match format {
-        Format::Json => format!("{}\n", json!({ "level": level, "message": text.trim() })),
+        Format::Json => json_message(&json!({ "level": level, "message": text.trim() })),
         Format::Table | Format::Raw => format!("{prefix}{text}\n"),
     }
 }
@@ -195,14 +205,25 @@ pub fn stderr(text: &str) {
     write_stderr(&redact_urls_in(text));
 }
 
+/// Replaces the last line of the terminal on stderr, and leaves the cursor in it.
+pub fn redraw_line(text: &str) {
+    // The control sequence returns to the start of the line and erases it.
+    write_stderr_verbatim(&format!("\r\x1b[K{}", escape_controls(text)));
+}
+
+/// A message may quote stored data. It is escaped even without a terminal, because logs are read on one.
 fn write_stderr(text: &str) {
+    write_stderr_verbatim(&escape_controls(text));
+}
+
+fn write_stderr_verbatim(text: &str) {
     let _ = crate::progress::suspend(|| write(io::stderr(), text.as_bytes()));
 }
 
 /// Writes a failure to stderr.
 pub fn print_failure(failure: &Failure, format: Format) {
     match format {
-        Format::Json => write_stderr(&format!("{}\n", failure_json(failure))),
+        Format::Json => write_stderr(&json_message(&failure_json(failure))),
         Format::Table | Format::Raw => stderr(&format_failure(failure)),
     }
 }

@@ -61,6 +61,10 @@ Results go to stdout. Progress, warnings and errors go to stderr; with `-o json`
 with the fields `level` and `message`. With `-o json` a command prints one JSON value, or one per line if it
 reports a series of events. `completion`, `man`, `openapi` and `export` always print their own file formats.
 
+Control characters, such as those of a stored key, are escaped on stderr, in text on a terminal, and in the
+lines of `watch` and `scan`. Messages and text keep their newlines and tabs. `get` and `scan` print the stored
+bytes with `-o raw`.
+
 With `-o json` an error, including a usage error, is one JSON object on the last line of stderr:
 
 | Field | Meaning |

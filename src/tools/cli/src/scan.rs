@@ -6,6 +6,7 @@ use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::Format;
 use quorate_http::limits::SCAN_LIMIT_MAX;
+use quorate_http::{fits_a_line, json_line};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -43,7 +44,9 @@ pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), F
         let response = session.client.call(request).await?;
         let page: PrintedPage = response.read()?;
         match session.output.format {
-            Format::Json => session.output.json(&response.body)?,
+            Format::Json => {
+                session.output.line(&json_line(String::from_utf8_lossy(&response.body).trim_end()))?
+            }
             format => session.output.bytes(&lines(page.entries, format)?)?,
         }
         cursor = page.cursor;
@@ -66,7 +69,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
     for row in rows {
         match (row.key, row.key_b64) {
             (Some(key), _) if format == Format::Table && needs_quotes(&key) => {
-                lines.extend(Value::from(key).to_string().into_bytes());
+                lines.extend_from_slice(json_line(&Value::from(key).to_string()).as_bytes());
             }
             (Some(key), _) => lines.extend_from_slice(key.as_bytes()),
             (None, Some(encoded)) if format == Format::Raw => {
@@ -87,7 +90,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
 
 /// Returns whether a key has control characters, or could be mistaken for a quoted or a base64 key.
 fn needs_quotes(key: &str) -> bool {
-    key.starts_with('"') || key.starts_with(BASE64_PREFIX) || key.chars().any(char::is_control)
+    key.starts_with('"') || key.starts_with(BASE64_PREFIX) || !fits_a_line(key)
 }
 
 #[cfg(test)]
@@ -102,6 +105,7 @@ mod tests {
         };
         assert_eq!(shown("a\nb", Format::Table), "\"a\\nb\"\n");
         assert_eq!(shown("\u{1b}[2J", Format::Table), "\"\\u001b[2J\"\n");
+        assert_eq!(shown("\u{9b}2J\u{7f}\u{2028}", Format::Table), "\"\\u009b2J\\u007f\\u2028\"\n");
         assert_eq!(shown("\"a\"", Format::Table), "\"\\\"a\\\"\"\n");
         assert_eq!(shown("base64:YQ==", Format::Table), "\"base64:YQ==\"\n");
         assert_eq!(shown("a b\\é", Format::Table), "a b\\é\n");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::types::{ClusterView, GroupSummary};
 use quorate_cli_io::api_client::{ApiClient, CliRequest};
-use quorate_cli_io::output::{on_terminal, stderr};
+use quorate_cli_io::output::{on_terminal, redraw_line};
 use quorate_cli_io::text_format::plural;
 use quorate_transport::tls::Dialer;
 use tokio::time::Instant;
@@ -53,14 +53,12 @@ impl StatusLine {
         let cluster = self.cluster().await;
         let keys = self.keys().await;
         let rate = self.rate().await;
-
-        // The control sequence returns to the start of the line and erases it.
-        stderr(&format!("\r\x1b[K{}", line(cluster.as_ref(), self.each.len(), keys, rate)));
+        redraw_line(&line(cluster.as_ref(), self.each.len(), keys, rate));
     }
 
     pub(super) fn clear(&self) {
         if self.is_live {
-            stderr("\r\x1b[K");
+            redraw_line("");
         }
     }
 
