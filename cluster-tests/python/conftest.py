@@ -23,7 +23,9 @@ def pytest_addoption(parser):
     path = ROOT.joinpath
     add("--logs", type=path, metavar="DIR", help="keep the logs of all processes in this directory")
     add("--commands", type=int, default=100_000, help="differential: commands to compare")
-    add("--seed", type=int, help="differential: seed of the first case (default: random)")
+    add(
+        "--seed", type=int, help="differential: seed of the first case (default: random); packages: of the stored texts"
+    )
     add("--nodes", type=int, default=1, help="differential: size of the cluster; 3 also tests forwarding")
     add("--max-differences", type=int, default=10, help="differential: stop after this many")
     add("--no-shrink", action="store_true", help="differential: print only the command whose replies differ")

@@ -65,7 +65,7 @@ func (c *Client) batchRequest(ops []Op) (*request, error) {
 		body := struct {
 			Results []resultBody `json:"results"`
 		}{make([]resultBody, 0, len(ops))}
-		if err := json.Unmarshal(data, &body); err != nil {
+		if err := parseDocument(data, &body); err != nil {
 			return nil, err
 		}
 		return decodeResults(ops, body.Results)

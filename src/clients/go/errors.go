@@ -60,7 +60,7 @@ const (
 	ErrLockLost    Kind = "lock-lost"    // The lock may have another owner.
 	ErrWaitTimeout Kind = "wait-timeout" // Another caller is still loading the key.
 	ErrTokenFailed Kind = "token-failed" // The function of TokenFunc has failed, and nothing was sent.
-	ErrDecode      Kind = "decode"       // A value does not fit the Go type that it is read into.
+	ErrDecode      Kind = "decode"       // A value does not fit its Go type, or an event of a watch is malformed.
 )
 
 // ErrUnavailable matches every error that a later call may not get: the cluster was unreachable, silent,

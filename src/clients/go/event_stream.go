@@ -3,24 +3,35 @@ package quorate
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"time"
 )
 
-// streamEvent is a server-sent event of the change feed. Its cursor is the position from which a watch can
-// resume. Large means that the value was left out because of its size. AgeMs, in a progress event, means
-// that all changes up to that long ago have been sent.
+// streamEvent is a server-sent event of the change feed. Its cursor is the position from which a watch can resume.
 type streamEvent struct {
 	name   string
 	cursor string
-	data   struct {
-		entryBody
-		Large bool  `json:"large"`
-		AgeMs int64 `json:"age_ms"`
+	data   []byte
+}
+
+// eventBody is the data of an event. Large means that the value was left out because of its size. AgeMs, in a
+// progress event, means that all changes up to that long ago have been sent.
+type eventBody struct {
+	entryBody
+	Large bool  `json:"large"`
+	AgeMs int64 `json:"age_ms"`
+}
+
+// body fails with ErrDecode. The event has arrived completely, so resuming would only bring it again.
+func (e *streamEvent) body() (body eventBody, err error) {
+	if err := parseDocument(e.data, &body); err != nil {
+		const format = "the watch cannot read the event %.100q: upgrade the nodes, or resume after its cursor %q"
+		return body, &Error{Kind: ErrDecode, Detail: fmt.Sprintf(format, e.data, e.cursor), cause: err}
 	}
+	return body, nil
 }
 
 // eventStream parses the response of a watch. It reads only on demand, so the time that the application spends on
@@ -62,7 +73,6 @@ func (s *eventStream) next() (*streamEvent, error) {
 	}
 
 	var event streamEvent
-	var data []byte
 	for {
 		line, err := s.lines.ReadString('\n')
 		if err != nil {
@@ -78,12 +88,12 @@ func (s *eventStream) next() (*streamEvent, error) {
 		case field == "id":
 			event.cursor = value
 		case field == "data":
-			data = append(append(data, value...), '\n')
-		case line == "" && data != nil && event.cursor == "":
+			event.data = append(append(event.data, value...), '\n')
+		case line == "" && event.data != nil && event.cursor == "":
 			// Only the event "end" has no cursor.
-			return nil, errors.New("the node has ended the stream: " + strings.TrimSpace(string(data)))
-		case line == "" && data != nil:
-			return &event, json.Unmarshal(data, &event.data)
+			return nil, errors.New("the node has ended the stream: " + strings.TrimSpace(string(event.data)))
+		case line == "" && event.data != nil:
+			return &event, nil
 		}
 	}
 }

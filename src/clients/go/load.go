@@ -68,7 +68,7 @@ func GetOrLoad[T any](
 
 	value, err := l.run(ctx)
 	if err == nil {
-		err = value.Decode(&result)
+		err = value.decodeOf(key, &result)
 	}
 	return result, err
 }

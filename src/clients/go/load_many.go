@@ -52,7 +52,7 @@ func GetOrLoadMany[T any](
 	results := make(map[string]T, len(m.values))
 	for key, value := range m.values {
 		var result T
-		if err := value.Decode(&result); err != nil {
+		if err := value.decodeOf(key, &result); err != nil {
 			return nil, err
 		}
 		results[key] = result

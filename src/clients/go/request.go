@@ -3,7 +3,6 @@ package quorate
 import (
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"net/url"
@@ -150,7 +149,7 @@ type responseBody interface{ isComplete() bool }
 
 func decodeAs[B responseBody](data []byte) (any, error) {
 	var body B
-	if err := json.Unmarshal(data, &body); err != nil {
+	if err := parseDocument(data, &body); err != nil {
 		return nil, err
 	}
 	if !body.isComplete() {

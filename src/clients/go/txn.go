@@ -2,7 +2,6 @@ package quorate
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
 )
@@ -91,7 +90,7 @@ func (t Txn) decodeResult(data []byte) (any, error) {
 		Succeeded *bool        `json:"succeeded"`
 		Results   []resultBody `json:"results"`
 	}
-	if err := json.Unmarshal(data, &body); err != nil {
+	if err := parseDocument(data, &body); err != nil {
 		return nil, err
 	}
 	if body.Succeeded == nil {

@@ -71,7 +71,8 @@ func (v Value) Decode(target any) error {
 		data, _ = encodeJSON(v.data) // Encoding a string cannot fail.
 	}
 	if !json.Valid(data) {
-		return &Error{Kind: ErrDecode, Detail: fmt.Sprintf("the value is not JSON, so it does not fit %T", target)}
+		detail := fmt.Sprintf("the value is not JSON of at most 10,000 levels, so it does not fit %T", target)
+		return &Error{Kind: ErrDecode, Detail: detail}
 	}
 
 	decoder := json.NewDecoder(bytes.NewReader(data))
@@ -80,6 +81,17 @@ func (v Value) Decode(target any) error {
 		return &Error{Kind: ErrDecode, Detail: fmt.Sprintf("the value does not fit %T", target), cause: err}
 	}
 	return nil
+}
+
+// decodeOf is Decode with an error that names the key.
+func (v Value) decodeOf(key string, target any) error {
+	err := v.Decode(target)
+
+	var failure *Error
+	if errors.As(err, &failure) {
+		failure.Detail = fmt.Sprintf("key %q: %s", key, failure.Detail)
+	}
+	return err
 }
 
 // MarshalJSON lets a Value be a part of a JSON value. It fails for the format Bytes and for the zero Value, which
@@ -182,6 +194,9 @@ type entryBody struct {
 	Tags        []string        `json:"tags"`
 	Created     bool            `json:"created"`
 	Deleted     bool            `json:"deleted"`
+
+	// ValueText is the text of a JSON value. No node sends it: parseDocument uses it in place of Value.
+	ValueText string `json:"value_text"`
 }
 
 func (b entryBody) isComplete() bool { return b.Version != nil }
@@ -216,6 +231,8 @@ func (b entryBody) value() Value {
 
 	text, isString := unquote(b.Value)
 	switch {
+	case b.ValueText != "":
+		return Value{JSON, b.ValueText}
 	case len(b.Value) == 0:
 		return Value{}
 	case !isString:

@@ -63,6 +63,7 @@ type Watcher struct {
 // can take 500 ms longer than Options.Timeout.
 //
 // The watch lasts until it is closed, its context ends, or the cluster refuses it for a reason that is not transient.
+// A malformed event ends it with ErrDecode.
 func (c *Client) Watch(ctx context.Context, prefix string) (*Watcher, error) {
 	return c.WatchAfter(ctx, prefix, "")
 }
@@ -108,14 +109,18 @@ func (w *Watcher) Next() bool {
 			continue
 		}
 
+		body, err := event.body()
+		if err != nil {
+			w.end(err)
+			break
+		}
+
 		w.cursor = event.cursor
 		if event.name != "progress" {
-			w.event = Event{
-				Type: EventType(event.name), Entry: event.data.entry(), Large: event.data.Large, Cursor: event.cursor,
-			}
+			w.event = Event{Type: EventType(event.name), Entry: body.entry(), Large: body.Large, Cursor: event.cursor}
 			return true
 		}
-		if w.hasFallenBehind(event) {
+		if w.hasFallenBehind(body) {
 			w.resume()
 		}
 	}
@@ -175,8 +180,8 @@ func (w *Watcher) resume() {
 
 // hasFallenBehind detects a node that still sends progress events, but no longer learns of changes. Such an
 // event is a heartbeat, which states that all changes up to AgeMs ago have been sent.
-func (w *Watcher) hasFallenBehind(progress *streamEvent) bool {
-	if progress.data.AgeMs <= watchSilenceMax.Milliseconds() {
+func (w *Watcher) hasFallenBehind(progress eventBody) bool {
+	if progress.AgeMs <= watchSilenceMax.Milliseconds() {
 		w.laggingSince = time.Time{}
 		return false
 	}

@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 import { Cache, CacheUnavailable, Client, LockLost, LockTimeout, WaitTimeout } from "quorate";
-import { AbortError, ConnectionError, ProblemError, TimeoutError } from "quorate";
+import { AbortError, ConnectionError, DecodeError, ProblemError, TimeoutError } from "quorate";
 
 // A JSON value travels as text, so the driver needs the package's parser, which keeps all digits and is not exported.
 const require = createRequire(import.meta.url);
@@ -218,9 +218,31 @@ function decodeValue(value) {
   return "text" in value ? value.text : parseJson(value.json);
 }
 
+/** Like `stringifyJson`, but without recursion, because a stored value may be nested deeper than the call stack. */
+function jsonText(/** @type {unknown} */ root) {
+  let text = "";
+  // A string in this stack is finished text.
+  const pending = [{ value: root }];
+  while (pending.length > 0) {
+    const next = pending.pop();
+    if (typeof next === "string" || typeof next.value !== "object" || next.value === null) {
+      text += typeof next === "string" ? next : stringifyJson(next.value);
+      continue;
+    }
+
+    const isArray = Array.isArray(next.value);
+    text += isArray ? "[" : "{";
+    pending.push(isArray ? "]" : "}");
+    for (const [index, [name, value]] of [...Object.entries(next.value).entries()].reverse()) {
+      pending.push({ value }, (index > 0 ? "," : "") + (isArray ? "" : `${JSON.stringify(name)}:`));
+    }
+  }
+  return text;
+}
+
 function encodeValue(value) {
   if (Buffer.isBuffer(value)) return { b64: value.toString("base64") };
-  return typeof value === "string" ? { text: value } : { json: stringifyJson(value) };
+  return typeof value === "string" ? { text: value } : { json: jsonText(value) };
 }
 
 function encodeEntry({ key, value, version, expiresInMs }) {
@@ -268,12 +290,13 @@ function encodeResults(results) {
   return results.map((result) => (result.ok ? { ok: encodeResult(result.value) } : encodeHttpError(result.error)));
 }
 
-function encodeEvent({ type, key, version, value }) {
+function encodeEvent({ type, key, version, value, large }) {
   return {
     type,
     key: key === undefined ? undefined : encodeKey(key),
     version: version?.toString(),
     value: value === undefined ? undefined : encodeValue(value),
+    large: large || undefined,
   };
 }
 
@@ -369,6 +392,7 @@ function encodeHttpError(error) {
   if (error instanceof TimeoutError) kind = "timeout";
   if (error instanceof LockLost) kind = "lock-lost";
   if (error instanceof AbortError) kind = "cancelled";
+  if (error instanceof DecodeError) kind = "decode";
   if (error instanceof TypeError) kind = "invalid";
   return { error: kind, message: inspect(error), outcome: error.outcome };
 }

@@ -98,7 +98,7 @@ export class AbortError extends QuorateError {
   override name = "AbortError";
 }
 
-/** A `Cache` cannot read a stored value, which is left unchanged. `cause` is the error of the serializer. */
+/** A `Cache` cannot read a stored value, which is left unchanged, or a watch cannot read an event. See `cause`. */
 export class DecodeError extends QuorateError {
   override name = "DecodeError";
 }

@@ -3,17 +3,40 @@
 import { types } from "node:util";
 import { invalid } from "./options.js";
 
-const INTEGER = /^-?\d+$/;
+/** An escape, a quote, or an integer with enough digits to be rounded. */
+const TOKEN = /\\.|"|(?<![\d.eE+-])-?\d{16,}(?![\d.eE])/g;
 
-/** Parses JSON, or throws a `SyntaxError`. */
+type Container = Record<string, unknown>;
+
+/** Parses any JSON, however deeply it is nested, or throws a `SyntaxError`. */
 export function parseJson(text: string): unknown {
-  // A reviver makes parsing several times slower, so it runs only if a number may have been rounded.
-  const rounded: unknown = JSON.parse(text);
-  if (!hasLargeNumber(rounded)) return rounded;
+  const root = { value: JSON.parse(text) };
 
-  return JSON.parse(text, (_, value: unknown, { source = "" }) => {
-    return isLargeNumber(value) && INTEGER.test(source) ? BigInt(source) : value;
+  // A reviver would see the digits too, but it recurses, and so overflows the stack on a deeply nested value.
+  if (hasLargeNumber(root.value)) restoreIntegers(root, { value: JSON.parse(quoteLongIntegers(text)) });
+  return root.value;
+}
+
+function quoteLongIntegers(json: string): string {
+  let isInString = false;
+  return json.replace(TOKEN, (token) => {
+    if (token === '"') isInString = !isInString;
+    return isInString || token === '"' ? token : `"${token}"`;
   });
+}
+
+/** Replaces each rounded integer with the digits that are at the same place in `quoted`. */
+function restoreIntegers(rounded: Container, quoted: Container): void {
+  const pending: [Container, Container][] = [[rounded, quoted]];
+
+  for (let pair = pending.pop(); pair; pair = pending.pop()) {
+    const [target, source] = pair;
+    for (const [name, value] of Object.entries(target)) {
+      const exact = source[name];
+      if (isLargeNumber(value) && typeof exact === "string") target[name] = BigInt(exact);
+      if (typeof value === "object" && value !== null) pending.push([value as Container, exact as Container]);
+    }
+  }
 }
 
 /** Searches without recursion, because `JSON.parse` accepts values that are nested deeper than the call stack. */

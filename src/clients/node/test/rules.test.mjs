@@ -96,6 +96,13 @@ test("integers keep their digits in JSON, and nothing else becomes a bigint", ()
   assert.throws(() => parseJson("{9007199254740993:1}"), SyntaxError);
 });
 
+test("a large integer keeps its digits below any number of levels", () => {
+  const depth = 50_000;
+  let value = parseJson(`${"[".repeat(depth)}9007199254740993,1e16,12345678901234567.5${"]".repeat(depth)}`);
+  for (let level = 1; level < depth; level++) [value] = value;
+  assert.deepEqual(value, [2n ** 53n + 1n, 1e16, 12_345_678_901_234_568]);
+});
+
 test("only a number beyond 2^53 makes JSON parse twice", (t) => {
   const parse = t.mock.method(JSON, "parse");
   const safe = "[1000000000000000,9007199254740991,-9007199254740991,0.30000000000000004,\"18446744073709551616\"]";

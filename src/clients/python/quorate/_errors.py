@@ -98,7 +98,7 @@ class RequestExpired(Refused):
 
 
 class DecodeError(Error):
-    """A stored value cannot be read, and is left unchanged. If a serializer has failed, `__cause__` is its error."""
+    """A stored value or an event cannot be read. The value is left unchanged, and `__cause__` is the parser's error."""
 
 
 class WaitTimeout(Error):

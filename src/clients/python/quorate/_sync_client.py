@@ -34,7 +34,8 @@ from ._types import (
 class Watch:
     """An iterator of changes that is open during a `with` block. After a failure, it resumes without a gap.
 
-    It waits for as long as the cluster is unavailable, and raises a refusal that is not transient.
+    It waits for as long as the cluster is unavailable, and raises a refusal that is not transient. A malformed event
+    ends it with DecodeError.
     """
 
     def __init__(self, driver: ThreadDriver, feed: Feed, values: Values) -> None:

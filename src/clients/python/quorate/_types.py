@@ -118,9 +118,9 @@ class Event:
     """The key, except in `invalidate` and `reset`."""
     version: int | None = None
     entry: Entry | None = None
-    """The new entry of a `put`. It is missing if the value is large, or if a later event for the key follows."""
+    """The new entry of a `put`. It is missing if `large` is set, or if a later event for the key follows."""
     large: bool = False
-    """Whether the entry is missing because of its size. Read the key to get it."""
+    """Whether the value is missing because it is too large or cannot be decoded. Read the key to get it or its error."""
     prefix: str | None = None
     """The prefix of an `invalidate`, if it had one."""
     tag: str | None = None

@@ -194,6 +194,9 @@ func eventReply(event quorate.Event) object {
 	if event.Value.Format() != 0 {
 		reply["value"] = valueReply(event.Value)
 	}
+	if event.Large {
+		reply["large"] = true
+	}
 	return reply
 }
 

@@ -55,6 +55,8 @@ def describe_error(error):
         name = "unreachable"
     elif isinstance(error, quorate.Timeout):
         name = "timeout"
+    elif isinstance(error, quorate.DecodeError):
+        name = "decode"
     else:
         name = "invalid" if isinstance(error, (TypeError, ValueError)) else "other"
 
@@ -153,6 +155,8 @@ def write_event(event):
         fields["version"] = str(event.version)
     if event.entry is not None:
         fields["value"] = write_value(event.entry.value)
+    if event.large:
+        fields["large"] = True
     return fields
 
 

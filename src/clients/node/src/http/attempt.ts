@@ -164,7 +164,7 @@ export class Attempt implements Borrower {
 
     const events = new EventStream(message, onBytes);
     const first = await events.peek();
-    if (first.type === "end") throw new Error(`the node has ended the watch: ${first.data.detail}`);
+    if (first.type === "end") throw new Error(`the node has ended the watch: ${first.data}`);
     this.#finish(message, {}, events);
   }
 

@@ -202,7 +202,8 @@ export class Client extends LoadingCache {
 
   /**
    * Opens a watch, which yields every change that is made after this call has returned. It resumes at another node if
-   * its own fails, and yields `reset` if it has missed changes. It throws only on a refusal that is not transient.
+   * its own fails, and yields `reset` if it has missed changes. It throws only on a refusal that is not transient,
+   * and on a malformed event.
    *
    * @example
    * for await (const event of await client.watch({ prefix: "user:" })) console.log(event);

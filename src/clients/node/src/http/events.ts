@@ -1,12 +1,11 @@
 import type { IncomingMessage } from "node:http";
-import { parseJson } from "../json.js";
 import { SilenceTimer } from "../waiting.js";
-import type { Body } from "./response.js";
 
 /** A healthy node sends a `progress` event every 500 ms, so a stream that is silent for this long is broken. */
 const SILENCE_MAX_MS = 2000;
 
-export type ServerEvent = { type: string; id: string | undefined; data: Body };
+/** `data` is JSON text. The watch parses it, because a failure of this stream makes the watch resume. */
+export type ServerEvent = { type: string; id: string | undefined; data: string };
 
 /** Parses the server-sent events of a watch. It reads from the socket only while a caller waits for an event. */
 export class EventStream {
@@ -19,7 +18,7 @@ export class EventStream {
     this.#chunks = message.setEncoding("utf8")[Symbol.asyncIterator]();
   }
 
-  /** Returns the next event without consuming it. Throws if the stream ends, breaks, is malformed or stays silent. */
+  /** Returns the next event without consuming it. Throws if the stream ends, breaks or stays silent. */
   async peek(): Promise<ServerEvent> {
     while (!this.#events[0]) {
       const onSilence = () => this.message.destroy(new Error(`the watch was silent for ${SILENCE_MAX_MS} ms`));
@@ -55,7 +54,7 @@ export class EventStream {
 
       // The server puts the data of an event on one line.
       const { event, id, data } = this.#fields;
-      if (event) this.#events.push({ type: event, id, data: parseJson(data || "{}") as Body });
+      if (event) this.#events.push({ type: event, id, data: data || "{}" });
       this.#fields = {};
     }
   }

@@ -1,9 +1,11 @@
-import { AbortError } from "../errors.js";
+import { AbortError, DecodeError } from "../errors.js";
+import { parseJson } from "../json.js";
 import { aborted, backoff, onAbort, throwIfAborted } from "../waiting.js";
 import { BACKOFF_FIRST_MS, type Limits } from "./call.js";
 import { bodyOf, type Dispatcher, type Message } from "./dispatcher.js";
 import type { Endpoint } from "./endpoint.js";
 import type { EventStream, ServerEvent } from "./events.js";
+import type { Body } from "./response.js";
 import { TokenError } from "./token.js";
 import type { Watch, WatchEvent } from "./types.js";
 import { keyOf, valueOf } from "./values.js";
@@ -12,6 +14,8 @@ import { keyOf, valueOf } from "./values.js";
 const PROGRESS_MS = 500;
 /** The watch reconnects when its node's `progress` events have reported more than this lag for this long. */
 const LAG_MAX_MS = 2000;
+/** An error shows this much of an event, which starts with its key. */
+const SHOWN_LENGTH_MAX = 100;
 
 type Stream = { events: EventStream; endpoint: Endpoint };
 
@@ -125,20 +129,33 @@ export class ResumingWatch implements Watch {
       if (this.#closed.signal.aborted) return;
       if (!event) return endpoint.disconnected();
       if (event.type === "end") return endpoint.avoid();
+
+      const data = dataOf(event);
       this.#cursor = event.id ?? this.#cursor;
 
       if (event.type === "progress") {
-        lagsSince = event.data.age_ms > LAG_MAX_MS ? (lagsSince ?? performance.now()) : undefined;
+        lagsSince = data.age_ms > LAG_MAX_MS ? (lagsSince ?? performance.now()) : undefined;
         if (lagsSince !== undefined && performance.now() - lagsSince >= LAG_MAX_MS) return endpoint.avoid();
       }
 
-      const change = changeOf(event, this.#cursor ?? "");
+      const change = changeOf(event.type, data, this.#cursor ?? "");
       if (change) yield change;
     }
   }
 }
 
-function changeOf({ type, data }: ServerEvent, cursor: string): WatchEvent | undefined {
+/** The event has arrived completely, so resuming would only bring it again. A failure therefore ends the watch. */
+function dataOf({ id, data }: ServerEvent): Body {
+  try {
+    return parseJson(data) as Body;
+  } catch (cause) {
+    const start = JSON.stringify(data.slice(0, SHOWN_LENGTH_MAX));
+    const advice = `upgrade the nodes, or resume after its cursor "${id}"`;
+    throw new DecodeError(`the watch cannot read the event ${start}: ${advice}`, { cause });
+  }
+}
+
+function changeOf(type: string, data: Body, cursor: string): WatchEvent | undefined {
   switch (type) {
     case "put": {
       const large = data.large === true;

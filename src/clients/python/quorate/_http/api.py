@@ -126,7 +126,9 @@ async def get_value(transport: Transport, key: Key, default: object, timeout: Du
     def parse(response: Response) -> Any:
         return default if response.status == 404 else encoding.read_raw_value(response)
 
-    return (await transport.send(key_request(transport, "GET", key, parse, timeout, view="raw"))).value
+    value = (await transport.send(key_request(transport, "GET", key, parse, timeout, view="raw"))).value
+    encoding.check_parsed(key, value)
+    return value
 
 
 async def get_metadata(transport: Transport, key: Key, timeout: Duration | None = None) -> Entry | None:

@@ -11,10 +11,11 @@ from json.encoder import encode_basestring
 from typing import Any, assert_never
 from urllib.parse import quote
 
-from .._errors import Refused
+from .._errors import DecodeError, Refused
 from .._options import Duration, Key, check_dict_keys, checked_key, distinct_tags, milliseconds
 from .._types import Compare, Delete, Entry, Get, Increment, Operation, Result, Set, Touch, Written
 from . import refusals
+from .documents import Unparsed, parse_value
 from .messages import Response
 
 _PATH_KEY = re.compile(rb"[ -.0-~]{1,1024}")  # Printable ASCII, except `/`.
@@ -97,6 +98,12 @@ def read_value(fields: Any) -> Any:
     return value.encode() if isinstance(value, str) and "content_type" in fields else value
 
 
+def check_parsed(key: Key, value: object) -> None:
+    if isinstance(value, Unparsed):
+        message = f"the value of {key!r} is JSON that Python cannot parse, so replace or delete it: {value.error}"
+        raise DecodeError(message) from value.error
+
+
 def read_raw_value(response: Response) -> Any:
     """Returns the value in a response of `/v1/raw`, as `read_value` would have returned it."""
     if "x-quorate-group" not in response.headers:  # Any body is a valid value, even the page of a misrouting proxy.
@@ -105,7 +112,7 @@ def read_raw_value(response: Response) -> Any:
     # A JSON string is stored as JSON only if it was written as bytes with that content type.
     content_type = response.headers["content-type"]
     if content_type == "application/json" and not response.body.lstrip().startswith(b'"'):
-        return response.json()
+        return parse_value(response.body.decode())
     if content_type == "text/plain; charset=utf-8":
         with contextlib.suppress(UnicodeDecodeError):
             return response.body.decode()

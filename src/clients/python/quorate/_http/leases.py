@@ -29,6 +29,7 @@ async def ping(transport: Transport) -> None:
 
 def data_of(entry: Entry) -> bytes:
     """Returns the value in the form that the serializer of loads reads."""
+    encoding.check_parsed(entry.key, entry.value)
     return json.dumps(encoding.value_fields(entry.value)).encode()
 
 

@@ -5,12 +5,12 @@ replicated clock, which a node reports in a header.
 """
 
 import enum
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from .._options import Duration
+from .documents import parse_document
 from .event_stream import EventStream
 from .options import Token
 
@@ -35,7 +35,7 @@ class Response:
     stream: EventStream | None = None  # The open stream of a STREAM request.
 
     def json(self) -> Any:
-        return json.loads(self.body.decode())
+        return parse_document(self.body.decode())
 
     @property
     def cluster_time_ms(self) -> int | None:

@@ -9,7 +9,6 @@ and a task that blocks the loop in that turn cannot use up their time before any
 
 import asyncio
 import copy
-import json
 from collections.abc import Hashable
 from time import monotonic
 from typing import NamedTuple
@@ -19,6 +18,7 @@ from .._options import Duration, Key
 from .._types import Consistency, Entry
 from . import api, encoding
 from .call import Call
+from .documents import Unparsed, parse_value
 from .drivers import Waiter
 from .endpoints import Endpoint
 from .messages import Kind, Request, Response
@@ -155,14 +155,11 @@ class SharedReads:
 
 def _read_entries(response: Response, count: int) -> dict[int, Entry | None]:
     """Returns the hits and the misses by their positions."""
-    try:
-        rows = response.json()["results"]
-    except (json.JSONDecodeError, UnicodeDecodeError):
-        raise
-    except (ValueError, RecursionError):
-        # One value has too many digits or levels for Python. That must fail only its own read.
-        return {}
+    document = parse_value(response.body.decode())
+    if isinstance(document, Unparsed):
+        return {}  # One value has too many digits or levels for Python. That must fail only its own read.
 
+    rows = document["results"]
     if len(rows) != count:
         raise ValueError("the response has the wrong number of results")
 

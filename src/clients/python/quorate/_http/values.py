@@ -1,4 +1,4 @@
-"""Applies the application's serializer, in the same format as `Cache` does. Without one, nothing is changed.
+"""Applies the application's serializer, in the same format as `Cache` does, and reports values that cannot be read.
 
 The clients use it in the calling thread. A serializer may block, and its errors must not look like malformed responses.
 """
@@ -10,7 +10,7 @@ from typing import Any
 from .._errors import DecodeError
 from .._options import Serializer, Settings
 from .._types import Entry, Event, Operation, Result, Set
-from .encoding import ValueSerializer
+from .encoding import ValueSerializer, check_parsed
 
 
 class Values:
@@ -32,6 +32,7 @@ class Values:
         return [replace(item, value=self.encode(item.value)) if isinstance(item, Set) else item for item in operations]
 
     def decode_entry(self, entry: Entry) -> Entry:
+        check_parsed(entry.key, entry.value)
         if self._settings is None:
             return entry
 
@@ -42,7 +43,11 @@ class Values:
             raise DecodeError(message) from error
 
     def decode_event(self, event: Event) -> Event:
-        return event if event.entry is None else replace(event, entry=self.decode_entry(event.entry))
+        """An error would stop every watch that resumes before this event, so it only loses its value."""
+        try:
+            return event if event.entry is None else replace(event, entry=self.decode_entry(event.entry))
+        except DecodeError:
+            return replace(event, entry=None, large=True)
 
     def decode_results(self, results: list[Result]) -> list[Result]:
         """A DecodeError becomes its operation's result, because raising it would hide the results of the writes."""

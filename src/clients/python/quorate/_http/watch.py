@@ -1,17 +1,17 @@
 """A change feed that resumes at another node, from the cursor of its latest event."""
 
-import json
 import os
 import random
 from time import monotonic
 from typing import Any, cast
 from urllib.parse import quote
 
-from .._errors import CacheUnavailable, CertificateRejected, Closed
+from .._errors import CacheUnavailable, CertificateRejected, Closed, DecodeError
 from .._options import Key
 from .._types import Event
 from . import api, encoding
 from .call import Call
+from .documents import parse_document
 from .drivers import Waiter
 from .endpoints import Endpoint
 from .event_stream import PROGRESS_SECONDS, EventStream, ServerEvent
@@ -23,6 +23,7 @@ _SILENCE_SECONDS_MAX = 2
 _LAG_SECONDS_MAX = 2  # The feed leaves a node whose `age_ms` has been above this limit for this long.
 _RESUME_PAUSE_SECONDS = 0.02  # It keeps a stream that always breaks at once from causing a busy loop.
 _TOKEN_PAUSE_SECONDS = 0.2
+_SHOWN_BYTES_MAX = 100  # The start of an event has its key.
 _REPORTED_EVENTS = {"put", "delete", "expire", "evict", "invalidate", "reset"}
 
 
@@ -95,13 +96,18 @@ class Feed:
                     self._leave_node()
                 continue
 
+            received = stream.events.popleft()
             try:
-                event = self._read(stream.events.popleft())
-            except MALFORMED:
-                self._leave_node()
-            else:
-                if event is not None:
-                    return event
+                event = self._read(received)
+            except MALFORMED as error:
+                # The event has arrived completely, so resuming would only bring it again.
+                self.close()
+                raise DecodeError(
+                    f"the watch cannot read the event {received.data[:_SHOWN_BYTES_MAX]!r}: upgrade the nodes, "
+                    f"or resume after its cursor {received.id!r}"
+                ) from error
+            if event is not None:
+                return event
         return None
 
     async def _receive(self, stream: EventStream) -> bool:
@@ -131,7 +137,7 @@ class Feed:
             self._leave_node()
             return None
 
-        fields = json.loads(received.data)
+        fields = parse_document(received.data.decode())
         event = _read_event(received.name, received.id, fields) if received.name in _REPORTED_EVENTS else None
         self._cursor = received.id
         if "age_ms" in fields:
