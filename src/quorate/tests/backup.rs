@@ -2,18 +2,23 @@
 
 use std::fs;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use quorate_config::Config;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::support::{Cluster, Redis, eventually};
+use crate::support::{Cluster, Process, Redis, eventually};
 
 /// Runs `quorate` against a cluster, with `input` on stdin.
 pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
-    let endpoint = format!("--endpoint={}", cluster.servers[0].http);
+    run_at(cluster.servers[0].http, arguments, input)
+}
+
+fn run_at(http: SocketAddr, arguments: &[&str], input: &[u8]) -> Output {
+    let endpoint = format!("--endpoint={http}");
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args([endpoint.as_str(), "--timeout=30s"])
         .args(arguments)
@@ -28,7 +33,12 @@ pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output
 
 /// Returns what a command printed. It must succeed.
 pub(crate) fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> String {
-    let output = run(cluster, arguments, input);
+    text_at(cluster.servers[0].http, arguments, input)
+}
+
+/// Like [`text`], for the node with this HTTP address.
+pub(crate) fn text_at(http: SocketAddr, arguments: &[&str], input: &[u8]) -> String {
+    let output = run_at(http, arguments, input);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -419,6 +429,43 @@ async fn scheduled_backups_run() {
         "the cluster keeps its own record of the last backup"
     );
     assert_eq!(client.delete("/v1/backup/schedule").await.status, 204);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for four scheduled backups"]
+async fn retention_keeps_manual_backups_with_their_bases_and_logs_each_deletion() {
+    let node = Process::start();
+    let client = node.ready().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let location = dir.path().to_str().unwrap();
+    let backup = |arguments: &[&str]| text_at(node.http, &[&["backup"], arguments].concat(), b"");
+    let listed = |field: &str| -> Vec<Value> {
+        let rows: Vec<Value> = serde_json::from_str(&backup(&["list", location, "--output=json"])).unwrap();
+        rows.iter().map(|row| row[field].clone()).collect()
+    };
+    let newest = || listed("name").pop().unwrap();
+
+    // A new schedule takes its first backup at once, and records it after deleting the expired ones.
+    let scheduled = async || {
+        backup(&["schedule", location, "--every=1h", "--full-every=1ms", "--keep=1ms"]);
+        let last = async || client.get("/v1/backup/schedule").await.json(200)["last_ms"].as_u64();
+        eventually("a backup is taken", last).await;
+        backup(&["schedule", "--off"]);
+        newest()
+    };
+
+    backup(&["create", location]);
+    let manual_full = newest();
+    let base = scheduled().await;
+    assert!(backup(&["create", location, "--incremental"]).contains("-incremental-"));
+    let manual_incremental = newest();
+    let expired = scheduled().await;
+    let recent = [scheduled().await, scheduled().await];
+
+    assert_eq!(listed("name"), [&[manual_full, base, manual_incremental.clone()][..], &recent].concat());
+    assert_eq!(listed("is_manual"), [true, false, true, false, false]);
+    backup(&["verify", location, manual_incremental.as_str().unwrap()]);
+    assert_eq!(node.wait_for_log("deleted an expired backup").await["fields"]["name"], expired);
 }
 
 #[tokio::test(flavor = "multi_thread")]

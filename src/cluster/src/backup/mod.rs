@@ -128,8 +128,8 @@ impl Backups {
         }
     }
 
-    /// Starts a backup. It is incremental if `since` is the header of a full backup whose history the cluster
-    /// continues, and full otherwise.
+    /// Starts a manual backup, which retention keeps. It is incremental if `since` is the header of a full
+    /// backup whose history the cluster continues, and full otherwise.
     ///
     /// # Errors
     /// If a group has no leader, or the base backup comes from another cluster.
@@ -138,19 +138,29 @@ impl Backups {
         since: Option<BackupHead>,
         deadline: Instant,
     ) -> Result<BackupStream> {
+        let (head, checkpoint) = self.begin_since(since, deadline).await?;
+        Ok(checkpoint.into_stream(&BackupHead { is_manual: true, ..head }))
+    }
+
+    /// Checkpoints the cluster for a backup that is based on `since` if it can be, and is full otherwise.
+    async fn begin_since(
+        self: &Arc<Self>,
+        since: Option<BackupHead>,
+        deadline: Instant,
+    ) -> Result<(BackupHead, ClusterCheckpoint)> {
         if let Some(since) = &since {
             let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
             check_base(since, &metadata.cluster_id)?;
 
             let (head, checkpoint) = self.begin(&since.versions, deadline).await?;
             if history_marks::continues(&checkpoint.groups, since) {
-                return Ok(checkpoint.into_stream(&BackupHead { based_on: Some(since.id.clone()), ..head }));
+                return Ok((BackupHead { based_on: Some(since.id.clone()), ..head }, checkpoint));
             }
         }
 
         let (head, checkpoint) = self.begin(&[], deadline).await?;
         let marks = self.mark_histories(&checkpoint.groups).await;
-        Ok(checkpoint.into_stream(&BackupHead { marks, refused_base: since.map(|since| since.id), ..head }))
+        Ok((BackupHead { marks, refused_base: since.map(|since| since.id), ..head }, checkpoint))
     }
 
     /// Starts a full backup that will be the base of no other, such as one that is converted to a dump. It
@@ -188,6 +198,7 @@ impl Backups {
             cluster_id: metadata.cluster_id.clone(),
             taken_ms: wall_ms(),
             meta_time: self.storage.time_of(META_GROUP),
+            is_manual: false,
             based_on: None,
             refused_base: None,
             marks: Vec::new(),

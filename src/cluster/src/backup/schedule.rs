@@ -90,9 +90,10 @@ impl Backups {
             }
         };
 
-        let backup_stream =
-            self.start(since.map(|full| full.head), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-        let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let begun = self.begin_since(since.map(|full| full.head), deadline).await;
+        let (head, checkpoint) = begun.map_err(|error| BackupStorageError::Cluster(error.detail))?;
+        let backup_stream = checkpoint.into_stream(&head);
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
         save(&destination, Box::pin(frames)).await
@@ -122,6 +123,7 @@ impl Backups {
         // Newest first, so that an interruption leaves no incremental backup without its full backup.
         for backup in old.into_iter().rev() {
             destination.remove(&backup.name).await?;
+            tracing::info!(name = backup.name, keep_ms = schedule.keep_ms, "deleted an expired backup");
         }
         Ok(())
     }

@@ -119,7 +119,7 @@ pub fn has_doubtful_time(backups: &[StoredBackup], index: usize, now_ms: UnixTim
 /// oldest first, and ages count from the cluster's last one.
 ///
 /// A full backup expires with its incremental backups, once all of them are too old. The last full backup
-/// never expires.
+/// never expires, nor does a manual backup or its base.
 ///
 /// # Errors
 /// If the order of the cluster's backups is unknown. None of them may be deleted then.
@@ -157,7 +157,12 @@ pub fn expired<'a>(
         next_ms = Some(head.meta_time);
     }
 
-    Ok(own().filter(|backup| !needed.contains(backup.head.full_id())).collect())
+    // A manual backup keeps only the files that its own restore needs, and no other backup of the same base.
+    let manual = own().map(|backup| &backup.head).filter(|head| head.is_manual);
+    let pinned: BTreeSet<&str> = manual.flat_map(|head| [head.id.as_str(), head.full_id()]).collect();
+
+    let is_kept = |head: &BackupHead| needed.contains(head.full_id()) || pinned.contains(head.id.as_str());
+    Ok(own().filter(|backup| !is_kept(&backup.head)).collect())
 }
 
 /// Returns the backups of a cluster on which the `damaged` files may be based. Those files may become
@@ -189,6 +194,7 @@ mod tests {
             cluster_id: "c1".into(),
             taken_ms: UnixTime::from_ms(wall_hour * HOUR_MS),
             meta_time: GroupTime::from_ms(meta_hour * HOUR_MS),
+            is_manual: false,
             based_on: None,
             refused_base: None,
             marks: Vec::new(),
@@ -236,6 +242,25 @@ mod tests {
         assert_eq!(deleted(&all, 4), [""; 0], "an incremental backup of a is recent");
         assert_eq!(deleted(&all, 3), ["a", "a1"]);
         assert_eq!(deleted(&all, 1), ["a", "a1", "b", "b1"], "the last full backup is kept");
+    }
+
+    #[test]
+    fn manual_backups_and_their_bases_are_kept_without_their_other_incrementals() {
+        let manual = |mut backup: StoredBackup| {
+            backup.head.is_manual = true;
+            backup
+        };
+        let all = [
+            manual(backup("a", 1, 1, 1)),
+            incremental("a1", "a", 2),
+            backup("b", 1, 3, 3),
+            incremental("b1", "b", 4),
+            manual(incremental("b2", "b", 5)),
+            backup("c", 1, 6, 6),
+            backup("d", 1, 7, 7),
+            backup("e", 1, 8, 8),
+        ];
+        assert_eq!(deleted(&all, 1), ["a1", "b1", "c"]);
     }
 
     #[test]

@@ -71,6 +71,10 @@ pub struct BackupHead {
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     #[serde(rename = "cluster_time_ms")]
     pub meta_time: GroupTime,
+    /// Whether a client requested the backup, rather than the schedule. Retention then keeps it, with its
+    /// base. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual: bool,
     /// For an incremental backup, the id of the full backup that contains its unchanged keys. `None` for a
     /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]

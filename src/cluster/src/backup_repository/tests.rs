@@ -57,6 +57,7 @@ impl Source {
             cluster_id: "c1".into(),
             taken_ms: UnixTime::from_ms(taken_ms),
             meta_time: GroupTime::from_ms(taken_ms),
+            is_manual: false,
             based_on: since.map(|since| since.id.clone()),
             refused_base: None,
             marks: Vec::new(),

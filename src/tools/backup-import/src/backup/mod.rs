@@ -354,14 +354,15 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     warn_about_doubtful_times(&backups);
     let row = |backup: &StoredBackup| {
         json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
-                    "id": backup.head.id, "based_on": backup.head.based_on, "cluster_id": backup.head.cluster_id })
+                    "id": backup.head.id, "based_on": backup.head.based_on, "cluster_id": backup.head.cluster_id,
+                    "is_manual": backup.head.is_manual })
     };
 
-    let mut table = Table::new(&["NAME", "SIZE", "CLUSTER", "NEEDS"]);
+    let mut table = Table::new(&["NAME", "SIZE", "CLUSTER", "MANUAL", "NEEDS"]);
     let mut rows = Vec::new();
     // The unreadable files come first, so that the last row is the newest usable backup.
     for DamagedBackup { name, reason } in &damaged {
-        table.row(vec![name.clone(), String::new(), "(unreadable)".to_owned(), String::new()]);
+        table.row(vec![name.clone(), String::new(), "(unreadable)".to_owned(), String::new(), String::new()]);
         rows.push(json!({ "name": name, "error": reason }));
     }
     for backup in &backups {
@@ -373,6 +374,7 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
             backup.name.clone(),
             format_bytes(backup.bytes),
             backup.head.cluster_id.clone(),
+            if backup.head.is_manual { "yes" } else { "-" }.to_owned(),
             base,
         ]);
         rows.push(row(backup));
