@@ -1,12 +1,15 @@
-//! A single node keeps its dump current, and says when the dump lacks anything.
+//! A single node keeps its dump current, and says when the dump lacks anything. A restore from a dump returns
+//! the tags and content types.
 
 use std::fs;
 use std::path::PathBuf;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
-use crate::support::{Process, Redis, eventually, request};
+use crate::backup::text_at;
+use crate::support::{Client, Process, Redis, eventually, request};
 
 async fn start(flags: &[&str]) -> (Process, Redis) {
     let node = Process::start_with(&[&["--dbfilename=dump.rdb"], flags].concat());
@@ -178,4 +181,102 @@ async fn node_that_is_no_longer_alone_leaves_no_dump_that_would_age() {
     assert!(redis.call_args(&["CONFIG", "SET", "save", "1 1"]).await.contains("only a single node"));
     assert_eq!(redis.call("SAVE").await, "+OK");
     assert!(dump_has(&node, "some-value"));
+}
+
+/// The keys that [`write_typed_values`] writes. The first three have the tag `red`.
+const TYPED_KEYS: [&str; 7] = ["json", "image", "large", "text", "json-string", "bytes", "untagged"];
+
+async fn write_typed_values(http: &Client) {
+    let most_tags: Vec<String> = (0..32).map(|number| format!("{number:0255}")).collect();
+    let bodies = [
+        json!({ "value": { "name": "Ann" }, "tags": ["red", "grün, too"], "ttl_ms": 3_600_000 }),
+        json!({ "value_b64": "iVBORw==", "content_type": "image/png", "tags": ["red"] }),
+        // This value is imported in chunks.
+        json!({ "value": ["x".repeat(600_000)], "tags": ["red"] }),
+        json!({ "value": "42", "tags": most_tags }),
+        json!({ "value_b64": "Ingi", "content_type": "application/json" }),
+        json!({ "value_b64": "NDI=" }),
+        json!({ "value": 42 }),
+    ];
+    for (key, body) in TYPED_KEYS.iter().zip(bodies) {
+        http.put(&format!("/v1/kv/default/{key}"), &body.to_string()).await.json(201);
+    }
+}
+
+/// Returns what clients see of each key, except for its version and times.
+async fn read_typed_values(http: &Client) -> Vec<Value> {
+    let mut values = Vec::new();
+    for key in TYPED_KEYS {
+        let entry = http.get(&format!("/v1/kv/default/{key}")).await.json(200);
+        let raw = http.get(&format!("/v1/raw/default/{key}")).await;
+        let expires = entry["expires_in_ms"].is_u64();
+        values.push(json!([
+            raw.header("content-type"),
+            entry["tags"],
+            expires,
+            entry["value"],
+            entry["value_b64"]
+        ]));
+    }
+    values
+}
+
+/// Asserts that the keys read as before, and that an invalidation removes exactly those with its tag.
+async fn assert_restored(http: &Client, expected: &[Value]) {
+    for (found, expected) in read_typed_values(http).await.iter().zip(expected) {
+        assert!(found == expected, "{:.200} is not {:.200}", found.to_string(), expected.to_string());
+    }
+
+    http.post("/v1/invalidate", r#"{"tags":["red"]}"#).await.json(200);
+    for (index, key) in TYPED_KEYS.iter().enumerate() {
+        let status = http.get(&format!("/v1/kv/default/{key}")).await.status;
+        assert_eq!(status, if index < 3 { 404 } else { 200 }, "{key}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn tags_and_content_types_survive_an_automatic_dump_and_a_first_start() {
+    let (mut node, mut redis) = start(&["--save=1 1"]).await;
+    let http = node.ready().await;
+    write_typed_values(&http).await;
+    let expected = read_typed_values(&http).await;
+    assert_eq!(redis.call("SET key last-value").await, "+OK");
+    await_in_dump(&node, "last-value").await;
+
+    let dump = fs::read(file(&node, "dump.rdb")).unwrap();
+    node.kill();
+    node.exited().await;
+    fs::remove_dir_all(node.data_dir.path()).unwrap();
+    fs::create_dir(node.data_dir.path()).unwrap();
+    fs::write(file(&node, "dump.rdb"), dump).unwrap();
+    node.start_again();
+    assert_restored(&node.ready().await, &expected).await;
+
+    // Another restore must not revive what was invalidated.
+    let lacks_image = async || (dump_has(&node, "last-value") && !dump_has(&node, "image")).then_some(());
+    eventually("the invalidated keys leave the dump", lacks_image).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn tags_and_content_types_survive_a_save_or_an_export_and_an_import() {
+    let (node, mut redis) = start(&["--save=none"]).await;
+    let http = node.ready().await;
+    write_typed_values(&http).await;
+    let expected = read_typed_values(&http).await;
+
+    assert_eq!(redis.call("SAVE").await, "+OK");
+    let mut dumps = vec![file(&node, "dump.rdb")];
+    for server in ["redis-7.0", "redis-7.4", "valkey-9"] {
+        let dump = file(&node, server);
+        text_at(node.http, &["export", "--rdb", dump.to_str().unwrap(), "--rdb-for", server], b"");
+        dumps.push(dump);
+    }
+
+    for dump in dumps {
+        assert_eq!(redis.call("FLUSHALL").await, "+OK");
+        text_at(node.http, &["import", dump.to_str().unwrap()], b"");
+        assert_restored(&http, &expected).await;
+    }
 }

@@ -13,7 +13,10 @@ use quorate_primitives::time::UnixTime;
 
 use super::strings::{OversizedPrefix, OversizedString, SkipError, Skipped, number, skip_string, string};
 use super::unsupported::{self, HashTemplates, UnsupportedType};
-use super::{DecodeBudget, RdbValue, VALKEY_VERSIONS, VERSION_MAX, skip_value, update_checksum};
+use super::{
+    DecodeBudget, RdbValue, VALKEY_VERSIONS, VERSION_MAX, content_field, skip_value, update_checksum,
+};
+use crate::command::Content;
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,6 +27,9 @@ pub struct RdbKey {
     pub key: Bytes,
     /// The key's decoded value.
     pub value: RdbValue,
+    /// The content type and tags of a string, which is not compressed. It is [`Content::Octets`] for a
+    /// collection, and for every key that Redis has written.
+    pub content: Content,
     /// The key's expiry time.
     pub expiry_time_ms: Option<UnixTime>,
 }
@@ -121,7 +127,7 @@ pub(super) mod opcode {
     pub(super) const MODULE_AUX: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
     pub(super) const FREQUENCY: u8 = 0xf9;
-    pub(super) const AUX: u8 = 0xfa;
+    pub(crate) const AUX: u8 = 0xfa;
     pub(super) const RESIZE_DB: u8 = 0xfb;
     pub(crate) const EXPIRE_TIME_MS: u8 = 0xfc;
     pub(super) const EXPIRE_TIME: u8 = 0xfd;
@@ -302,6 +308,7 @@ impl RdbReader {
     /// Reads one item. Returns `None` for metadata, such as a database selector.
     fn read_item(&mut self, input: &mut Decoder) -> Skipped<Option<RdbItem>> {
         let mut expiry_time_ms = None;
+        let mut encoded_content = None;
         loop {
             let value_type = match input.u8()? {
                 opcode::EXPIRE_TIME => {
@@ -336,9 +343,15 @@ impl RdbReader {
                 }
                 opcode::RESIZE_DB => return skip_value::numbers(input, 2).map(|()| None),
                 opcode::SLOT_INFO => return skip_value::numbers(input, 3).map(|()| None),
-                opcode::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
+                opcode::AUX => {
+                    if checked_string(input)? != content_field::NAME {
+                        return skip_string(input).map(|()| None);
+                    }
+                    encoded_content = Some(checked_string(input)?);
+                    continue;
+                }
                 opcode::FUNCTION => {
-                    let code = name_or_code(input)?;
+                    let code = checked_string(input)?;
                     return match self.oversized {
                         Some(string) => Err(DecodeError::TooLarge(string.bytes_max).into()),
                         None => Ok(Some(RdbItem::Library(code))),
@@ -351,7 +364,7 @@ impl RdbReader {
                 value_type => value_type,
             };
 
-            let key = name_or_code(input)?;
+            let key = checked_string(input)?;
             let database = self.database;
             if let Some(unsupported) = UnsupportedType::of(value_type, self.version) {
                 let type_name = unsupported.name(input)?;
@@ -368,11 +381,13 @@ impl RdbReader {
             }
 
             let value = RdbValue::read(value_type, self.is_valkey, &mut encoded, IMPORT_EXPANSION_MAX);
-            return Ok(Some(match value {
-                Ok(value) => RdbItem::Key(Box::new(RdbKey {
+            let decoded = value.and_then(|value| Ok((content_field::read(encoded_content, &value)?, value)));
+            return Ok(Some(match decoded {
+                Ok((content, value)) => RdbItem::Key(Box::new(RdbKey {
                     database,
                     key,
                     value,
+                    content,
                     expiry_time_ms: expiry_time_ms.map(UnixTime::from_ms),
                 })),
                 Err(error) => RdbItem::Invalid { database, key, error },
@@ -391,8 +406,8 @@ impl RdbReader {
     }
 }
 
-/// Reads the name of a key, or the code of a library.
-fn name_or_code(input: &mut Decoder) -> Skipped<Bytes> {
+/// Reads a string that is no value: the name of a key, the code of a library, or a part of an AUX field.
+fn checked_string(input: &mut Decoder) -> Skipped<Bytes> {
     skip_string(&mut input.clone())?;
 
     // A budget of zero still allows one string of the largest size.

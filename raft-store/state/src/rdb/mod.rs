@@ -5,6 +5,7 @@
 //! Redis 7.4 for hashes with field expiry times). [`RdbWriter`] writes files with the same encodings.
 
 mod collections;
+mod content_field;
 mod field_ttl;
 mod file;
 mod functions;

@@ -4,7 +4,9 @@ use quorate_primitives::codec::put_u64;
 
 use super::file::opcode;
 use super::strings::{put_length, put_string};
-use super::{FIELD_TTL_VERSION, RdbKey, STREAM_VERSION, VALKEY_VERSION, field_ttl, update_checksum};
+use super::{
+    FIELD_TTL_VERSION, RdbKey, STREAM_VERSION, VALKEY_VERSION, content_field, field_ttl, update_checksum,
+};
 
 /// The oldest server that loads a file. The formats differ only in their support for hash field TTLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +71,7 @@ impl RdbWriter {
             out.push(opcode::SELECT_DB);
             put_length(out, key.database.into());
         }
+        content_field::put(out, &key.content);
         if let Some(expiry_time_ms) = key.expiry_time_ms {
             out.push(opcode::EXPIRE_TIME_MS);
             put_u64(out, expiry_time_ms.as_ms());

@@ -57,10 +57,10 @@ pub(crate) async fn for_each_item(
 /// # Errors
 /// The key is longer than the limit.
 pub(crate) fn convert_key(dumped: RdbKey) -> anyhow::Result<Option<CopiedKey>> {
-    let RdbKey { key, value, expiry_time_ms, .. } = dumped;
+    let RdbKey { key, value, content, expiry_time_ms, .. } = dumped;
     let Some(value) = value.without_expired_fields(wall_ms()) else { return Ok(None) };
     let (value, content) = match value {
-        RdbValue::String(value) => (value, Content::Octets),
+        RdbValue::String(value) => (value, content),
         RdbValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
     };
     entry(&key, value, content, expiry_time_ms).map(Some)
@@ -228,7 +228,8 @@ mod tests {
             hash.set_expiry_time(field.as_bytes(), GroupTime::from_ms(expiry_time_ms));
         }
         let value = RdbValue::Collection(Collection::Hash(hash));
-        let dumped = RdbKey { database: 0, key: "h".into(), value, expiry_time_ms: None };
+        let dumped =
+            RdbKey { database: 0, key: "h".into(), value, content: Content::Octets, expiry_time_ms: None };
         let entry = convert_key(dumped).unwrap().unwrap().entry.unwrap();
         let Content::Collection(kept) = entry.content else { panic!("it is a hash") };
         assert_eq!(

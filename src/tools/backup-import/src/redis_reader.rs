@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_cli_io::error::Failure;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock::wall_ms;
+use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::{DumpError, RdbKey, RdbValue, load_libraries};
 
@@ -194,7 +195,7 @@ fn decode(
         DumpError::Unsupported(type_name) => anyhow!(describe_unsupported(key, database, &type_name)),
         error => anyhow!(describe(key, &error.to_string())),
     })?;
-    rdb::convert_key(RdbKey { database, key: key.clone(), value, expiry_time_ms })
+    rdb::convert_key(RdbKey { database, key: key.clone(), value, content: Content::Octets, expiry_time_ms })
 }
 
 fn require_success(replies: &[RedisReply]) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! RDB tests: payloads from real Redis servers, and round trips.
 
+mod content_types;
 mod current_servers;
 mod decompression_bombs;
 mod oversized_strings;

@@ -86,15 +86,16 @@ impl RdbExport {
     pub(super) fn put(&mut self, out: &mut Vec<u8>, key: &Key, entry: Entry) -> Result<(), Failure> {
         self.seen.insert(key.namespace());
         let Some(database) = self.selection.database_of(key.namespace()) else { return Ok(()) };
-        let value = match entry.content {
-            Content::Collection(collection) => RdbValue::Collection(collection),
-            _ => RdbValue::String(entry.value),
+        let (value, content) = match entry.content {
+            Content::Collection(collection) => (RdbValue::Collection(collection), Content::Octets),
+            content => (RdbValue::String(entry.value), content),
         };
         let Some(value) = value.without_expired_fields(self.taken_ms) else { return Ok(()) };
         let key = RdbKey {
             database,
             key: Bytes::copy_from_slice(key.user_key()),
             value,
+            content,
             expiry_time_ms: entry.expiry_time.map(GroupTime::as_unix_time),
         };
         self.writer.put_key(out, &key).map_err(|error| {
