@@ -166,6 +166,15 @@ groups:
         annotations:
           summary: "A user's idempotency records take {{ $value | humanizePercentage }} of its share in group {{ $labels.group }}; at 100% its new requests with an idempotency key are refused, so raise idempotency-memory or shorten their validity"
           runbook_url: docs/operations/runbook.md#quorateidempotencybudgethigh
+      - alert: QuorateInvalidationsHigh
+        # Normal purging keeps the ratio below about 0.3, and a slot migration may briefly take it to 0.5. Each purge
+        # lowers it, even if the table keeps filling up, so the peaks count.
+        expr: max by (group) (max_over_time(quorate_invalidations_used_ratio[1m])) >= 0.7
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The table of invalidations in group {{ $labels.group }} is up to {{ $value | humanizePercentage }} full; at 100% new invalidations are refused and the old values stay, so invalidate fewer distinct tags and prefixes"
+          runbook_url: docs/operations/runbook.md#quorateinvalidationshigh
       - alert: QuorateSlowFsync
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.1
         for: 5m

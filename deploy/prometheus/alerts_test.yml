@@ -481,6 +481,32 @@ tests:
               summary: "A user's idempotency records take 80% of its share in group 1; at 100% its new requests with an idempotency key are refused, so raise idempotency-memory or shorten their validity"
               runbook_url: docs/operations/runbook.md#quorateidempotencybudgethigh
 
+  - name: a table of invalidations that keeps reaching 70 % fires once for the group; a migration does not, nor does one peak
+    interval: 30s
+    input_series:
+      - series: 'quorate_invalidations_used_ratio{instance="a:7070",group="1"}'
+        values: '0.7x10'
+      - series: 'quorate_invalidations_used_ratio{instance="b:7070",group="1"}'
+        values: '0.7x10'
+      - series: 'quorate_invalidations_used_ratio{instance="a:7070",group="2"}'
+        values: '1 0.5 1 0.5 1 0.5 1 0.5 1 0.5 1'
+      - series: 'quorate_invalidations_used_ratio{instance="a:7070",group="3"}'
+        values: '0.3x3 0.55x6'
+      - series: 'quorate_invalidations_used_ratio{instance="a:7070",group="4"}'
+        values: '0.1x7 0.9 0.1x1'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateInvalidationsHigh
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: "1"}
+            exp_annotations:
+              summary: "The table of invalidations in group 1 is up to 70% full; at 100% new invalidations are refused and the old values stay, so invalidate fewer distinct tags and prefixes"
+              runbook_url: docs/operations/runbook.md#quorateinvalidationshigh
+          - exp_labels: {severity: ticket, group: "2"}
+            exp_annotations:
+              summary: "The table of invalidations in group 2 is up to 100% full; at 100% new invalidations are refused and the old values stay, so invalidate fewer distinct tags and prefixes"
+              runbook_url: docs/operations/runbook.md#quorateinvalidationshigh
+
   - name: two syncs in a hundred over 100 ms are slow
     interval: 1m
     input_series:

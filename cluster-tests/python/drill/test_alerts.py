@@ -24,6 +24,7 @@ NOT_DRILLED = {
     "QuorateWritesMayBeLost": "it needs a power loss of two nodes",
     "QuorateLittleToEvict": "src/quorate/tests/full_cache.rs tests its gauge",
     "QuorateIdempotencyBudgetHigh": "src/quorate/tests/idempotency_budget.rs tests its gauge and its remedy",
+    "QuorateInvalidationsHigh": "src/quorate/tests/invalidation_table.rs tests its gauge",
 }
 
 

@@ -487,6 +487,10 @@ pub struct NodeView {
     /// idempotency key. This is the highest percentage of that part that any user has filled, in any of the
     /// node's groups. At 100 or more, that user's new requests with an idempotency key are refused.
     pub idempotency_used_percent: Option<u64>,
+    /// How full the fullest table of pending invalidations in the node's groups is, in percent. At 100, that
+    /// group refuses new invalidations. Absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invalidations_used_percent: Option<u64>,
     /// Disk space used by the node's log and snapshots, in bytes.
     pub disk_bytes: Option<u64>,
     /// Free space on the file system of the data directory, in bytes; `None` if unknown.

@@ -22,6 +22,7 @@ mod import_formats;
 mod incremental_backup;
 mod invalid_values;
 mod invalidate_command;
+mod invalidation_table;
 mod json_output;
 #[cfg(feature = "kafka")]
 mod kafka;

@@ -97,6 +97,7 @@ impl Status {
             evicts: self.evicts(),
             full_quotas: self.full_quotas(),
             idempotency_used_percent: Some(self.idempotency_used_percent()),
+            invalidations_used_percent: Some(self.invalidations_used_percent()),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
             repairing: self.storage.replicas.repairs().into_iter().map(|need| need.group).collect(),
@@ -249,6 +250,12 @@ impl Status {
         let admission = &self.requests.writer.admission;
         let usages = self.storage.data_groups().map(|group| admission.idempotency_usage(&group));
         usages.map(|usage| usage.fullest_percent).max().unwrap_or(0)
+    }
+
+    /// Returns how full the fullest table of invalidations on this node is.
+    fn invalidations_used_percent(&self) -> u64 {
+        let ratios = self.storage.data_groups().map(|group| group.map().read().invalidations().used_ratio());
+        ratios.map(|ratio| (ratio * 100.0) as u64).max().unwrap_or(0)
     }
 
     /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.

@@ -26,6 +26,9 @@ const EVICTING_MEMORY_USED_MAX: u64 = 98;
 /// Idempotency records store the results of requests, so that a retry is not applied twice. A user's part
 /// of their memory budget counts as nearly full from this percentage on.
 const IDEMPOTENCY_NEARLY_FULL: u64 = 80;
+/// A table of invalidations counts as filling from this percentage on. Normal purging keeps it below about
+/// 30, and a slot migration may briefly take it to 50.
+const INVALIDATIONS_FILLING: u64 = 70;
 /// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
 /// responses' network latency.
 const CLOCKS_APART_MAX_MS: u64 = 1_000;
@@ -53,6 +56,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         memory(cluster),
         eviction(cluster),
         idempotency(cluster),
+        invalidations(cluster),
         planned(cluster, groups),
         repair(nodes),
         versions(cluster),
@@ -475,6 +479,24 @@ fn idempotency(cluster: &ClusterView) -> Vec<Finding> {
         let hint = "raise the budget (quorate config set idempotency-memory), or let clients state a shorter \
              validity in X-Quorate-Valid-Until-Ms";
         check.problem(detail, needing_quorum(cluster, hint));
+    }
+    check.problems
+}
+
+/// Reports a table of invalidations that is filling. Every group gets every invalidation, so one finding
+/// names the fullest node.
+fn invalidations(cluster: &ClusterView) -> Vec<Finding> {
+    let mut check = Check::new("purging");
+    let usages = cluster.nodes.iter().filter_map(|node| Some((node.invalidations_used_percent?, node.id)));
+
+    if let Some((percent, node)) = usages.max().filter(|(percent, _)| *percent >= INVALIDATIONS_FILLING) {
+        let detail = format!(
+            "a group's table of invalidations on node {node} is {percent}% full; at 100%, new invalidations \
+             are refused and the old values stay"
+        );
+        let hint = "let clients invalidate fewer distinct tags and prefixes, and retry those that were refused; \
+             look for a leader that is short of CPU time, and for a stalled migration (quorate operation list)";
+        check.problem(detail, hint);
     }
     check.problems
 }

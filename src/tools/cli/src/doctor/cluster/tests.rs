@@ -203,6 +203,11 @@ fn each_problem_is_detected() {
         });
         assert_only(&problems, "eviction", expected);
     }
+
+    let table_at = |percent| problems_after(|c, _| c.nodes[1].invalidations_used_percent = Some(percent));
+    assert_only(&table_at(70), "purging", "invalidations on node 2 is 70% full");
+    assert!(table_at(69).is_empty());
+
     assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
     assert_only(&problems_after(|c, _| c.nodes[2].diverged = vec![1]), "repair", "groups [1] have lost");
     assert_only(
