@@ -248,6 +248,11 @@ impl ApplyObserver for AppliedState {
             self.changes.renumber_next(ChangePosition::index_of(log_id.index, self.version()), index);
         }
         self.changes.add(index, changes);
+
+        // A release of slots changes no key, but watches wait for it before they follow the destination.
+        if map.has_released_slots() {
+            self.changes.wake_watches();
+        }
     }
 
     fn wants_reads(&self, log_id: &LogId) -> bool {

@@ -248,6 +248,8 @@ catalogue! {
         "invalidations are purged although the keys that they cover are still stored",
     100 PurgeUnderLease "purge-under-lease"
         "invalidations are purged although an older fill lease may still store a value with their tags",
+    101 ExpireUnownedKeys "expire-unowned-keys"
+        "a group removes the expired keys of a migrating slot that it does not own, so no watch learns of it",
 }
 
 impl Mutant {

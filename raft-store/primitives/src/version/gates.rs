@@ -27,6 +27,8 @@ impl Gate {
     pub const LARGE_TAG_SETS: Self = Self::new(4, GatePurpose::Replay);
     /// The reply to a peer's handshake names the sender's version.
     pub const VERSION_IN_WELCOME: Self = Self::new(4, GatePurpose::Replay);
+    /// Only the owner of a slot removes its expired keys, and a release of slots takes a version.
+    pub const OWNER_EXPIRES_KEYS: Self = Self::new(5, GatePurpose::Replay);
 
     const fn new(since: u16, purpose: GatePurpose) -> Self {
         // An obsolete gate fails to compile.

@@ -15,6 +15,9 @@
 //! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks with
 //! each log entry: 500,000 keys that expire simultaneously are gone after about 320 log entries. That
 //! includes *ticks*, the log entries without commands with which the leader advances group time.
+//!
+//! The keys of a migrating slot are stored in two groups, and for a moment neither owns it. Only an owner
+//! announces an expiry, so the other group keeps such a key until it gains the slot or drops it.
 
 use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
@@ -26,9 +29,11 @@ use super::lookup::PREFETCH_BATCH;
 use super::{EventClass, KeyEvents, KeyLocation, KeyRef, Keyspace, Record, Transactions};
 use crate::key_hash::hash_of;
 
-/// Removes expired entries after `commands` commands were applied.
+/// Removes expired entries after `commands` commands were applied. `is_migrating` says whether the group
+/// stores slots that it does not own.
 pub(super) fn remove_expired(
     commands: usize,
+    is_migrating: bool,
     keyspace: &mut Keyspace,
     txns: &Transactions,
     events: &mut KeyEvents,
@@ -43,10 +48,18 @@ pub(super) fn remove_expired(
     if pending == 0 {
         return;
     }
+
+    let expired = if is_migrating && keyspace.keeps_unowned_keys() {
+        // The backlog depends on what this replica has parked, so it must not select the budget.
+        keyspace.take_owned_expired(expiry_budget(usize::MAX, commands))
+    } else {
+        keyspace.take_expired(expiry_budget(pending, commands))
+    };
+
     // Slot and hash are enough to locate an entry's page for prefetching; the key is not needed.
     let locate =
         |item: &ExpiryItem| Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST });
-    for chunk in keyspace.take_expired(expiry_budget(pending, commands)).chunks(PREFETCH_BATCH) {
+    for chunk in expired.chunks(PREFETCH_BATCH) {
         keyspace.slots().prefetch(&chunk.iter().map(locate).collect::<Vec<_>>());
         for item in chunk {
             remove_expired_item(*item, keyspace, txns, events);
@@ -84,8 +97,7 @@ fn remove_expired_item(
     let key = KeyRef { namespace, user_key };
     keyspace.remove_expired(KeyLocation { slot, hash, key });
 
-    // The keys of a migrating slot are also stored in a group that does not own it. Only the owner emits
-    // the event.
+    // Before `Gate::OWNER_EXPIRES_KEYS`, the other group of a migration removes its copy too.
     if keyspace.owns(slot) {
         events.emit(key, EventClass::Expired, "expired");
     }

@@ -115,7 +115,7 @@ impl TtlMap {
 
         // Expired keys are already invisible. Removing them only frees their memory, so it can be spread over
         // many entries.
-        remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
+        remove_expired(weight, self.is_migrating(), &mut self.keyspace, &self.txns, &mut self.events);
         self.remove_expired_fields(weight);
 
         replies

@@ -9,6 +9,9 @@
 //! Items are stored in *runs*, which are sorted vectors of limited length. A run grows and shrinks in small
 //! steps to keep unused capacity low. Expiry times that arrive in order, as with a uniform TTL, fill the
 //! runs completely.
+//!
+//! An expired item whose key must stay for now is *parked*: it leaves the runs, so that it neither delays the
+//! items behind it nor makes the leader propose ticks. Replicas may have parked different items.
 
 use std::collections::VecDeque;
 
@@ -58,7 +61,9 @@ impl ExpiryItem {
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
     runs: VecDeque<ExpiryRun>,
+    /// The number of items in `runs`.
     len: usize,
+    parked: Option<Box<Self>>,
 }
 
 /// A sorted run of consecutive items.
@@ -74,11 +79,16 @@ impl ExpiryIndex {
     pub(crate) fn from_items(items: Vec<ExpiryItem>) -> Self {
         let items = sort_by_expiry_time(items);
         let run = |items: &[ExpiryItem]| ExpiryRun { first: items[0], items: items.to_vec() };
-        Self { runs: items.chunks(RUN_ITEMS_MAX).map(run).collect(), len: items.len() }
+        Self { runs: items.chunks(RUN_ITEMS_MAX).map(run).collect(), len: items.len(), parked: None }
     }
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Returns the number of parked items. The methods that count or find expired items omit them.
+    pub(crate) fn parked(&self) -> usize {
+        self.parked.as_ref().map_or(0, |parked| parked.len)
     }
 
     /// Returns the earliest expiry time.
@@ -142,9 +152,14 @@ impl ExpiryIndex {
 
     pub(crate) fn remove(&mut self, item: ExpiryItem) {
         let at = self.run_of(item);
-        let Some(run) = self.runs.get_mut(at) else { return };
-        let Ok(index) = run.items.binary_search(&item) else { return };
-        run.items.remove(index);
+        let Some(Ok(index)) = self.runs.get(at).map(|run| run.items.binary_search(&item)) else {
+            if let Some(parked) = &mut self.parked {
+                parked.remove(item);
+            }
+            return;
+        };
+
+        self.runs[at].items.remove(index);
         self.len -= 1;
         self.rebalance(at);
     }
@@ -168,9 +183,42 @@ impl ExpiryIndex {
         taken
     }
 
+    /// Like [`Self::take_expired`], but parks the items that fail `may_take`, which do not count towards
+    /// `max`.
+    pub(crate) fn take_expired_or_park(
+        &mut self,
+        now_ms: GroupTime,
+        max: usize,
+        may_take: impl Fn(ExpiryItem) -> bool,
+    ) -> Vec<ExpiryItem> {
+        let mut taken = Vec::new();
+        loop {
+            let next = self.take_expired(now_ms, max - taken.len());
+            if next.is_empty() {
+                return taken;
+            }
+
+            for item in next {
+                if may_take(item) {
+                    taken.push(item);
+                } else {
+                    self.parked.get_or_insert_default().insert(item);
+                }
+            }
+        }
+    }
+
+    /// Returns the parked items to the runs.
+    pub(crate) fn unpark(&mut self) {
+        for item in self.parked.take().iter().flat_map(|parked| parked.iter()) {
+            self.insert(item);
+        }
+    }
+
     /// Keeps only the items that satisfy `keep`. Rebuilds the runs in one pass, because merging them in place
     /// would move all later runs each time.
     pub(crate) fn retain(&mut self, keep: impl Fn(ExpiryItem) -> bool) {
+        self.unpark();
         for run in std::mem::take(self).runs {
             for item in run.items.into_iter().filter(|item| keep(*item)) {
                 self.push(item);
@@ -188,6 +236,14 @@ impl ExpiryIndex {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = ExpiryItem> {
         self.runs.iter().flat_map(|run| run.items.iter().copied())
+    }
+
+    /// Returns all items in order, including the parked ones.
+    pub(crate) fn all(&self) -> Vec<ExpiryItem> {
+        let mut all: Vec<_> =
+            self.iter().chain(self.parked.iter().flat_map(|parked| parked.iter())).collect();
+        all.sort_unstable();
+        all
     }
 
     /// Returns the item that these random bits select. Items of short runs are selected more often.

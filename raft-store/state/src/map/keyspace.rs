@@ -27,7 +27,7 @@ use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX, EX
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::{ClusterTime, GroupTime, UnixTime};
-use quorate_primitives::version::ClusterVersion;
+use quorate_primitives::version::{ClusterVersion, Gate};
 
 use super::field_expiry::FieldIndex;
 use super::fill_lease::revoke_fill_lease;
@@ -261,7 +261,8 @@ impl Keyspace {
 
     pub(super) fn stats(&self) -> MapStats {
         let keys = self.slots.key_count();
-        let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
+        let expired_pending =
+            (self.expiry_index.count_expired(self.time_ms()) + self.expiry_index.parked()) as u64;
         let share = u128::from(self.slots.bytes()) * u128::from(expired_pending) / u128::from(keys.max(1));
         MapStats {
             keys,
@@ -433,6 +434,7 @@ impl Keyspace {
 
     /// Sets the slots that the group owns. Returns the new epoch.
     pub(super) fn set_owned(&mut self, slots: SlotSet) -> u64 {
+        self.expiry_index.unpark();
         self.field_index.set_owned(&slots);
         let head = &mut self.header;
         head.owned = slots;
@@ -680,6 +682,26 @@ impl Keyspace {
         self.expiry_index.take_expired(self.header.time_ms, max)
     }
 
+    /// Like [`Self::take_expired`], but only for the slots that the group owns. The items of the others are
+    /// parked until the group's slots change.
+    pub(super) fn take_owned_expired(&mut self, max: usize) -> Vec<ExpiryItem> {
+        let MapHeader { time_ms, owned, .. } = &self.header;
+        self.expiry_index.take_expired_or_park(*time_ms, max, |item| owned.contains(item.slot()))
+    }
+
+    /// Returns the earliest expiry time of a key that is not waiting for its slot's owner.
+    pub(super) fn next_key_expiry_time(&self) -> Option<GroupTime> {
+        let waits = |item: &ExpiryItem| {
+            item.expiry_time_ms() <= self.time_ms() && !self.owns(item.slot()) && self.keeps_unowned_keys()
+        };
+        self.expiry_index.iter().find(|item| !waits(item)).map(ExpiryItem::expiry_time_ms)
+    }
+
+    /// Returns whether an expired key stays while the group does not own its slot.
+    pub(super) fn keeps_unowned_keys(&self) -> bool {
+        self.header.cluster_version.has(Gate::OWNER_EXPIRES_KEYS) && !mutant!(ExpireUnownedKeys)
+    }
+
     pub(super) fn remove_expired(&mut self, at: KeyLocation<'_>) {
         self.dirty_keys.mark(at);
         self.retire(at, None);
@@ -722,6 +744,10 @@ impl Keyspace {
 
     pub(super) fn dirty_keys(&mut self) -> &mut DirtyKeys {
         &mut self.dirty_keys
+    }
+
+    pub(super) fn tracks_dirty_keys(&self) -> bool {
+        self.dirty_keys.is_tracking()
     }
 
     pub(super) fn change_feed(&mut self) -> &mut ChangeFeed {

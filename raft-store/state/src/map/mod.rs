@@ -276,6 +276,11 @@ impl TtlMap {
         self.keyspace.dirty_keys()
     }
 
+    /// Returns whether this replica is copying slots to another group.
+    pub fn is_copying_slots(&self) -> bool {
+        self.keyspace.tracks_dirty_keys()
+    }
+
     /// Returns the change feed.
     pub fn change_feed(&mut self) -> &mut ChangeFeed {
         self.keyspace.change_feed()
@@ -332,10 +337,11 @@ impl TtlMap {
         self.keyspace.version()
     }
 
-    /// Returns the earliest expiry time of all entries and hash fields, expired or not.
+    /// Returns the earliest expiry time of all entries and hash fields, expired or not. It leaves out the
+    /// expired keys that wait for their slot's owner.
     pub fn next_expiry_time(&self) -> Option<GroupTime> {
         let of_fields = self.keyspace.field_index().next_expiry_time();
-        self.keyspace.expiry_index().next_expiry_time().into_iter().chain(of_fields).min()
+        self.keyspace.next_key_expiry_time().into_iter().chain(of_fields).min()
     }
 
     /// Returns the earliest time at which a log entry has something to remove: the next expiry time of an
@@ -377,7 +383,12 @@ impl TtlMap {
 
     /// Returns whether slots are migrating to or from this group.
     pub fn is_migrating(&self) -> bool {
-        self.txns.outgoing_slots().next().is_some() || self.incoming.slots().is_some()
+        self.has_released_slots() || self.incoming.slots().is_some()
+    }
+
+    /// Returns whether the group has released slots whose migration it has not finished.
+    pub fn has_released_slots(&self) -> bool {
+        self.txns.outgoing_slots().next().is_some()
     }
 
     /// Returns the migration whose keys are staged here, and its slots.

@@ -67,11 +67,7 @@ impl TtlMap {
             (usage == *self.keyspace.slots().usage(), "a namespace is miscounted"),
             (stamps().all(|s| s.version <= head.version), "an entry is newer than the version counter"),
             (stamps().all(|s| s.modified_ms <= head.time_ms), "an entry is newer than group time"),
-            (
-                self.keyspace.expiry_index().len() == expiry_items.len(),
-                "the expiry index has the wrong number of items",
-            ),
-            (self.keyspace.expiry_index().iter().eq(expiry_items), "the expiry index has the wrong items"),
+            (self.keyspace.expiry_index().all() == expiry_items, "the expiry index has the wrong items"),
             (tables.iter().all(|(slot, _)| used.contains(*slot)), "an entry is in a slot of another group"),
         ];
         rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, broken)| Err(broken))

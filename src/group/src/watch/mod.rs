@@ -247,8 +247,12 @@ impl ChangeBuffer {
         }
         drop(buffer);
         if has_changes {
-            self.shared.changed.notify_waiters();
+            self.wake_watches();
         }
+    }
+
+    pub(crate) fn wake_watches(&self) {
+        self.shared.changed.notify_waiters();
     }
 
     /// Returns the next page of changes, or `None` if some of them have been compacted. The caller holds the

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_BYTES_MAX, DIRTY_KEYS_MAX};
 use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::version::Gate;
 use quorate_primitives::{GroupId, mutant};
 
 use crate::command::{Rejection, TxnId};
@@ -113,6 +114,10 @@ impl DirtyKeys {
         *self = Self { slots, ..Self::default() };
     }
 
+    pub(crate) fn is_tracking(&self) -> bool {
+        self.slots.is_some()
+    }
+
     /// Returns the keys changed since the last call, or `None` if tracking is off or incomplete.
     pub fn take(&mut self) -> Option<BTreeSet<Key>> {
         self.key_bytes = 0;
@@ -155,6 +160,12 @@ pub(crate) fn release_slots(
         return Err(Rejection::Locked);
     }
     txns.prepare_release(id, coordinator, slots.clone(), keyspace.time_ms())?;
+
+    // An expiry takes no version. With this one, a watch that has read the source up to the release has seen
+    // every expiry in these slots, before it continues at the destination.
+    if keyspace.header().cluster_version.has(Gate::OWNER_EXPIRES_KEYS) {
+        keyspace.next_version();
+    }
 
     // A seeded bug, which is active only in tests that must detect it.
     mutant!(ServeMigratedSlots => return Ok(keyspace.epoch()));

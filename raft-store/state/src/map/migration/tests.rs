@@ -10,7 +10,7 @@ use crate::command::arbitrary::packed;
 use crate::command::{
     AssignSlots, Command, Condition, Content, Delete, Expiry, Finish, ReleaseSlots, Reply, Resolve, Set,
 };
-use crate::map::{Lookup, Position, TtlMap};
+use crate::map::{Lookup, Position, RemovalCause, TtlMap};
 
 const ID: TxnId = TxnId(5);
 /// How far the destination's clock is ahead, in ms.
@@ -213,4 +213,77 @@ fn dirty_keys_are_tracked_until_slot_is_flushed() {
     assert_eq!(from.dirty_keys().take(), Some(BTreeSet::from(changed)));
     apply(&mut from, 900, Command::Flush(crate::command::Flush::all_slots(None)));
     assert_eq!(from.dirty_keys().take(), None);
+}
+
+/// Applies a command, and returns how many expiries the change feed and the keyspace events report.
+fn announced(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> usize {
+    map.change_feed().enable(true);
+    map.events().enable(true);
+    map.apply(&packed(time_ms, 0, commands)).unwrap();
+    assert_eq!(map.validate(), Ok(()));
+
+    let is_expiry = |kind: &ChangeKind| matches!(kind, ChangeKind::Removed(_, RemovalCause::Expire));
+    let changes = map.change_feed().take().iter().filter(|change| is_expiry(&change.kind)).count();
+    assert_eq!(map.events().take().iter().filter(|event| event.name == "expired").count(), changes);
+    changes
+}
+
+#[test]
+fn expiry_at_any_step_of_a_migration_is_announced_once() {
+    for (commits, expires_at_step) in
+        [true, false].into_iter().flat_map(|commits| (0..5).map(move |step| (commits, step)))
+    {
+        let (mut from, mut to) = start_migration();
+        let time_ms = |step| if step < expires_at_step { 200 } else { 700 };
+        let finish = Command::Finish(Finish { id: ID, commits });
+
+        // The destination's clock passes the expiry time before the source's does.
+        let mut count = announced(&mut to, time_ms(1) + AHEAD_MS, &[]);
+        count += announced(&mut from, time_ms(0), &[]);
+        count += announced(&mut from, time_ms(1), &[release()]);
+        count += announced(&mut from, time_ms(2), &[]);
+        if commits {
+            count += announced(&mut to, time_ms(3) + AHEAD_MS, &[acquire(&mut from)]);
+        }
+        count += announced(&mut from, time_ms(3), &[finish]);
+        count += announced(&mut from, time_ms(4), &[]) + announced(&mut to, time_ms(4) + AHEAD_MS, &[]);
+
+        assert_eq!(count, 3, "commits: {commits}, expires at step {expires_at_step}");
+    }
+}
+
+#[test]
+fn expired_keys_of_an_unowned_slot_need_no_ticks_and_delay_no_others() {
+    let other = Key::new(0, b"other").unwrap();
+    let mut map = owning(SlotSet::all());
+    let keys: Vec<_> =
+        (0..3_000).map(|n| set(&n.to_string(), Expiry::AfterMs(100), Condition::None)).collect();
+    map.apply(&packed(100, 0, &keys)).unwrap();
+    let Command::Set(later) = set("", Expiry::AfterMs(200), Condition::None) else { unreachable!() };
+    apply(&mut map, 100, Command::Set(Set { key: other, ..later }));
+    apply(&mut map, 100, release());
+
+    assert_eq!(announced(&mut map, 250, &[]), 0);
+    assert_eq!(map.next_expiry_time(), Some(GroupTime::from_ms(300)));
+
+    // A replica that has just loaded a snapshot has parked nothing.
+    let mut restored = TtlMap::from_frozen(map.freeze());
+    for (time_ms, commands) in
+        [(300, vec![]), (300, vec![Command::Finish(Finish { id: ID, commits: false })])]
+    {
+        let count = announced(&mut map, time_ms, &commands);
+        assert!(count > 0 && count == announced(&mut restored, time_ms, &commands), "{count}");
+        assert_eq!(map.digest(), restored.digest());
+    }
+}
+
+#[test]
+fn release_has_a_later_revision_than_every_expiry_before_it() {
+    let (mut from, _) = start_migration();
+    from.change_feed().enable(true);
+    from.apply(&packed(700, 0, &[])).unwrap();
+    let expiries = from.change_feed().take();
+
+    apply(&mut from, 700, release());
+    assert_eq!(expiries.iter().filter(|change| change.revision < from.revision()).count(), 3);
 }

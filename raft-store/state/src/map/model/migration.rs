@@ -45,6 +45,7 @@ impl Model {
         if self.prepared.contains_key(&c.id) {
             return Err(Rejection::Aborted);
         }
+        self.version += 1;
         self.epoch += 1;
         self.owned = self.owned.iter().filter(|slot| !unlocked.contains(*slot)).collect();
         self.prepared.insert(c.id, ModelTxn::of_slots(unlocked));

@@ -135,7 +135,9 @@ impl Model {
     }
 
     pub(super) fn next_expiry_time(&self) -> Option<GroupTime> {
-        let unlocked = self.entries.iter().filter(|(key, _)| !self.is_locked(key));
+        let is_parked = |key: &Key, entry| self.is_expired(entry) && !self.owned.contains(key.slot());
+        let unlocked =
+            self.entries.iter().filter(|(key, entry)| !self.is_locked(key) && !is_parked(key, entry));
         unlocked.flat_map(|(key, entry)| [entry.expiry_time, self.field_expiry_time(key)]).flatten().min()
     }
 
@@ -177,13 +179,15 @@ impl Model {
 
         let mut expired: Vec<(GroupTime, u16, u32, Key)> = (self.entries.iter())
             .filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key))
+            .filter(|(key, _)| self.owned.contains(key.slot()))
             .map(|(key, entry)| (entry.expiry_time.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
             .collect();
         expired.sort();
 
         // These are the map's `EXPIRED_*` limits: per log entry, per command, and a capped part of the
-        // backlog.
-        let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
+        // backlog. During a migration, that part is at its cap.
+        let share = if self.is_migrating() { 2048 } else { (expired.len() / 32).min(2048) };
+        let max = 64 + 2 * commands + share;
         for (.., key) in expired.into_iter().take(max) {
             self.remove(&key);
             self.expired_total += 1;
