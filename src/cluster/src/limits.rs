@@ -343,6 +343,16 @@ pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A large collection whose TTL is shorter than this many ms gets its expiry time only at the cut-over.
 pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 
+/// A migration waits for the scans of its two groups once their tables of invalidations are this full
+/// together.
+pub const MIGRATION_PURGE_PERCENT: u64 = 25;
+
+/// No step begins while those tables are this full together. The rest is for what arrives during the step.
+pub const MIGRATION_INVALIDATIONS_MAX_PERCENT: u64 = 75;
+
+/// How long a migration waits for those tables before it checks whether it was cancelled.
+pub const MIGRATION_PURGE_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// Delay before a failed migration step is retried.
 pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -257,6 +257,9 @@ fn responses_about_groups(recording: &mut Recording) {
     });
     let digests = json!({"index": 1, "digests": {"header": 2, "slots": [3]}});
     let followers = json!({"index": 1, "count": 2, "in_majority": 3});
+    let mut pending = open.clone();
+    pending["invalidations"] = json!({"used_percent": 8, "awaits_scan": true});
+    recording.json::<OpenState>("ADMIN response to OpenState, with invalidations", &[pending]);
     recording.json::<OpenState>("ADMIN response to OpenState", &and_at_version_4(open, "cluster_version"));
     recording.json::<Option<ReplicaDigests>>("ADMIN response to Digests", &[digests]);
     recording.json::<FollowerReport>("ADMIN response to Followers", &[followers]);

@@ -91,7 +91,9 @@ use crate::leadership::recovery::Recovery;
 pub use cluster_version::KnownVersion;
 pub use compaction::ReplicaSnapshots;
 pub use digests::ReplicaDigests;
-pub use eviction::{FrequencyChunk, FullQuota, HotKeys, MemoryShare, QuotaRefusal, ReadReport};
+pub use eviction::{
+    FrequencyChunk, FullQuota, HotKeys, MemoryShare, PendingInvalidations, QuotaRefusal, ReadReport,
+};
 pub use key_stats::{KeyAccesses, KeyStats};
 pub use latch::{Contended, LatchTicket, ReplicaLatches, wait_id_of};
 pub use leader_progress::watch_leader_progress;

@@ -68,6 +68,8 @@ pub const INVALIDATION_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const INVALIDATION_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The pause shrinks as the table of invalidations fills, and is gone when this part of it is used.
 pub const INVALIDATION_URGENT_RATIO: f64 = 0.25;
+/// Below this part of the table, a slot migration neither hastens a scan nor waits for one.
+pub const INVALIDATION_NEGLIGIBLE_RATIO: f64 = 0.01;
 /// The pause is divided by this number while the group is close to a quota.
 pub const INVALIDATION_LOW_MEMORY_DIVISOR: u32 = 8;
 /// The age from which a renewed fill lease is revoked if the group's table of invalidations is half full, in

@@ -12,7 +12,10 @@ use quorate_primitives::key::NamespaceId;
 use quorate_state::command::decode_commands;
 use tokio::time::Instant;
 
-use crate::eviction::{FrequencyChunk, FullQuota, HotKeys, MemoryShare, QuotaRefusal, ReadReport, SweepStep};
+use crate::eviction::{
+    FrequencyChunk, FullQuota, HotKeys, MemoryShare, PendingInvalidations, QuotaRefusal, ReadReport,
+    SweepStep,
+};
 use crate::leadership::Leadership;
 use crate::limits::INVALIDATION_SCAN_SLICE;
 use crate::propose::{Batch, Batcher};
@@ -117,6 +120,11 @@ impl ReplicaQuotas {
                 tokio::time::sleep(std::mem::take(&mut busy)).await;
             }
         }
+    }
+
+    /// Describes the table of invalidations of a replica that leads.
+    pub fn pending_invalidations(&self) -> PendingInvalidations {
+        self.leadership.applied.evictor.pending_invalidations(&self.leadership.map.read())
     }
 
     /// Records that the read report returned by [`Self::evict_idle`] did not reach the leader.

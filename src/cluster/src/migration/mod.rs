@@ -8,6 +8,7 @@
 mod add_remove_groups;
 pub(crate) mod copy;
 mod large_values;
+mod purge_wait;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,14 +166,10 @@ impl Migration {
                 return Err(conflict(format!("cancelled; {moved} slots moved")));
             }
 
+            let prepared = self.prepare_step(&metadata, from, to).await;
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
             let deadline = Instant::now() + MIGRATION_TIMEOUT;
-            // Slots move only between groups that have the same namespaces.
-            let result = match self
-                .requests
-                .send_namespaces(&metadata, &[from, to], Instant::now() + ADMIN_RPC_TIMEOUT)
-                .await
-            {
+            let result = match prepared {
                 Ok(()) => self.admin.call_leader::<(u32, u64)>(from, &request, deadline).await,
                 Err(error) => Err(error),
             };
@@ -205,6 +202,13 @@ impl Migration {
                 }
             }
         }
+    }
+
+    async fn prepare_step(&self, metadata: &ClusterMetadata, from: GroupId, to: GroupId) -> Result<()> {
+        purge_wait::await_purges(&self.admin, from, to).await?;
+
+        // Slots move only between groups that have the same namespaces.
+        self.requests.send_namespaces(metadata, &[from, to], Instant::now() + ADMIN_RPC_TIMEOUT).await
     }
 
     /// Migrates some of these slots from a group that this node leads. Returns how many were moved, and about

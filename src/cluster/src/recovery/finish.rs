@@ -118,5 +118,7 @@ pub(crate) async fn open_state_at_leader(storage: &Storage, group: GroupId) -> R
     let confirmed =
         replica.reads().confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT).await;
     confirmed.map_err(|_| change_error(group, ChangeError::NotLeader(replica.status().leader())))?;
-    Ok(OpenState::of(&replica.map().read()))
+
+    let invalidations = replica.quotas().pending_invalidations();
+    Ok(OpenState { invalidations, ..OpenState::of(&replica.map().read()) })
 }

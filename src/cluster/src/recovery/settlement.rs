@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::num::ParseIntError;
 
+use quorate_group::PendingInvalidations;
 use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::PendingRecovery;
 use quorate_primitives::GroupId;
@@ -58,6 +59,9 @@ pub(crate) struct OpenState {
     pub(super) incoming: Option<(TxnName, SlotSet)>,
     #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
     pub(crate) cluster_version: ClusterVersion,
+    /// Only a running leader reports these.
+    #[serde(default, skip_serializing_if = "PendingInvalidations::is_default")]
+    pub(crate) invalidations: PendingInvalidations,
 }
 
 pub(super) type OpenStates = BTreeMap<GroupId, OpenState>;

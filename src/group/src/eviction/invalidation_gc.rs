@@ -12,6 +12,9 @@
 //! - An older fill lease (a client's right to fetch a missing key from its origin): a value fetched before
 //!   the invalidation must not be written after it. A lease can be renewed without end, so old leases are
 //!   revoked before they let the table of invalidations fill up.
+//!
+//! A step of a slot migration voids a scan. The migration therefore waits between its steps once the tables
+//! fill, and a group scans without a pause as soon as no step is running.
 
 use std::time::Duration;
 
@@ -20,11 +23,13 @@ use quorate_primitives::mutant;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Evict, PurgeInvalidations, Victim};
 use quorate_state::map::{InvalidatedKeys, Position, TtlMap};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::limits::{
-    INVALIDATION_LOW_MEMORY_DIVISOR, INVALIDATION_PAUSE_MIN, INVALIDATION_PAUSE_PER_KEY,
-    INVALIDATION_RETRY_PAUSE, INVALIDATION_SCAN_BATCH, INVALIDATION_URGENT_RATIO, OLD_FILL_LEASE_MS,
+    INVALIDATION_LOW_MEMORY_DIVISOR, INVALIDATION_NEGLIGIBLE_RATIO, INVALIDATION_PAUSE_MIN,
+    INVALIDATION_PAUSE_PER_KEY, INVALIDATION_RETRY_PAUSE, INVALIDATION_SCAN_BATCH, INVALIDATION_URGENT_RATIO,
+    OLD_FILL_LEASE_MS,
 };
 
 /// The garbage collection scan for invalidated entries in one group.
@@ -37,6 +42,24 @@ struct SweepState {
     pass: Option<SweepPass>,
     /// When the last scan ended, and the map's version at its start.
     last: Option<(Instant, u64)>,
+    /// The slot epoch of the last scan that no migration has voided.
+    scanned_epoch: Option<u64>,
+}
+
+/// A leader's table of invalidations, as far as a slot migration depends on it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingInvalidations {
+    /// How full the table is. A migration can take it beyond 100.
+    pub used_percent: u64,
+    /// Whether the table is worth a scan, and none has been completed since slots last moved.
+    pub awaits_scan: bool,
+}
+
+impl PendingInvalidations {
+    /// Returns whether the table is as good as empty.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// One full scan of the map.
@@ -74,6 +97,11 @@ impl Sweep {
         *self.0.lock() = SweepState::default();
     }
 
+    pub(super) fn pending(&self, map: &TtlMap) -> PendingInvalidations {
+        let used_percent = (map.invalidations().used_ratio() * 100.0) as u64;
+        PendingInvalidations { used_percent, awaits_scan: self.0.lock().awaits_scan(map) }
+    }
+
     /// `is_memory_low` tells whether the group is close to a quota.
     pub(super) fn step(&self, map: &TtlMap, is_memory_low: impl FnOnce() -> bool, now: Instant) -> SweepStep {
         let mut state = self.0.lock();
@@ -92,7 +120,8 @@ impl Sweep {
         }
 
         let purge = pass.purge(map);
-        *state = SweepState { last: Some((now, pass.version)), pass: None };
+        let scanned_epoch = pass.is_valid(map).then_some(pass.epoch);
+        *state = SweepState { last: Some((now, pass.version)), pass: None, scanned_epoch };
         purge.map_or(SweepStep::Idle, SweepStep::Apply)
     }
 }
@@ -104,9 +133,19 @@ impl SweepState {
         // arrive, which may never happen.
         let versions = map.invalidations().versions().filter(|version| *version <= map.version());
         let Some(latest) = versions.max() else { return false };
-        self.last.is_none_or(|(ended, scanned)| {
-            now.duration_since(ended) >= pause(map, latest > scanned, is_memory_low)
-        })
+
+        let is_between_steps = self.awaits_scan(map) && !map.is_migrating() && !map.is_copying_slots();
+        is_between_steps
+            || self.last.is_none_or(|(ended, scanned)| {
+                now.duration_since(ended) >= pause(map, latest > scanned, is_memory_low)
+            })
+    }
+
+    fn awaits_scan(&self, map: &TtlMap) -> bool {
+        // The invalidations of an aborted step start no scan if they are all above the map's version.
+        self.scanned_epoch != Some(map.owned().0)
+            && map.invalidations().used_ratio() >= INVALIDATION_NEGLIGIBLE_RATIO
+            && map.invalidations().versions().any(|version| version <= map.version())
     }
 }
 
@@ -184,12 +223,16 @@ impl SweepPass {
         }
     }
 
+    /// Returns whether no slots have moved since the scan began, and none are moving.
+    fn is_valid(&self, map: &TtlMap) -> bool {
+        self.epoch == map.owned().0 && !map.is_migrating()
+    }
+
     /// Returns the purge that ends the scan, unless it would have no effect.
     fn purge(&self, map: &TtlMap) -> Option<Command> {
         let Self { purgeable: version, epoch, .. } = *self;
-        let has_effect = epoch == map.owned().0
-            && !map.is_migrating()
-            && map.invalidations().versions().any(|invalidated| invalidated <= version);
+        let has_effect =
+            self.is_valid(map) && map.invalidations().versions().any(|invalidated| invalidated <= version);
         has_effect.then_some(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }))
     }
 }

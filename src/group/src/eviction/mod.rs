@@ -32,6 +32,7 @@ use frequency::FrequencyTable;
 pub(crate) use frequency::mix;
 use idle::IdleReads;
 pub use idle::ReadReport;
+pub use invalidation_gc::PendingInvalidations;
 use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::{Mutex, RwLock};
@@ -490,6 +491,10 @@ impl Evictor {
             return SweepStep::Idle;
         }
         self.sweep.step(map, || self.quotas_of(map).are_near(map), Instant::now())
+    }
+
+    pub(crate) fn pending_invalidations(&self, map: &TtlMap) -> PendingInvalidations {
+        self.sweep.pending(map)
     }
 
     pub(crate) fn frequency_chunk(&self, map: &TtlMap, iteration: usize) -> Option<FrequencyChunk> {

@@ -12,6 +12,7 @@ mod health;
 mod idempotency;
 mod ignored_inputs;
 mod invalidate;
+mod invalidate_migration;
 mod kv;
 mod limits;
 mod lock_queues;

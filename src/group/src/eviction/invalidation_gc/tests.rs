@@ -8,7 +8,7 @@ use quorate_primitives::limits::INVALIDATIONS_MAX;
 use quorate_primitives::time::UnixTime;
 use quorate_state::command::{
     AcquireLock, BatchBuilder, Condition, Content, Expiry, Finish, ImportInvalidations, Invalidate,
-    Invalidation, Prepare, RenewFillLease, Reply, Set, Tags, Txn, TxnId,
+    Invalidation, Prepare, ReleaseSlots, RenewFillLease, Reply, Set, Tags, Txn, TxnId,
 };
 use quorate_state::map::{Lookup, SlotSet};
 
@@ -249,4 +249,29 @@ fn invalidation_of_slots_that_have_not_arrived_starts_no_scan() {
     let invalidations = vec![(Invalidation::Tag(0, Bytes::from_static(b"red")), 1_000)];
     leader.apply(Command::ImportInvalidations(ImportInvalidations { slots: SlotSet::all(), invalidations }));
     assert_eq!(leader.step(), SweepStep::Idle);
+}
+
+#[test]
+fn group_scans_without_a_pause_between_the_steps_of_a_migration() {
+    let mut leader = Leader::with_keys(10);
+    leader.invalidate(0..1);
+    leader.finish();
+    leader.invalidate(0..INVALIDATIONS_MAX / 50);
+    let pending = |leader: &Leader| leader.sweep.pending(&leader.map);
+    assert_eq!(pending(&leader), PendingInvalidations { used_percent: 2, awaits_scan: false });
+
+    let id = TxnId(1);
+    let slots = [key(0).slot()].into_iter().collect();
+    leader.apply(Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots }));
+    assert_eq!(leader.step(), SweepStep::Idle);
+
+    // The next step has begun already.
+    leader.apply(Command::Finish(Finish { id, commits: true }));
+    leader.map.dirty_keys().track(Some(SlotSet::none()));
+    assert_eq!(leader.step(), SweepStep::Idle);
+    assert!(pending(&leader).awaits_scan);
+
+    leader.map.dirty_keys().track(None);
+    leader.finish();
+    assert_eq!((leader.stored(), pending(&leader)), ((0, 0), PendingInvalidations::default()));
 }
