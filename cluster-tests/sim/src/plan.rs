@@ -273,6 +273,8 @@ pub struct Plan {
     pub eviction_keys_max: u64,
     /// Whether the read-through workload runs, with its origin database.
     pub has_origin: bool,
+    /// Whether keys in all slots expire under a watch, and others are steadily invalidated.
+    pub checks_removals: bool,
     /// Whether several copies of idempotent requests are sent.
     pub has_idempotent_requests: bool,
     /// Whether `FLUSHALL` runs between those copies. It deletes the keys of all workloads, so no other one
@@ -339,6 +341,7 @@ impl Plan {
             checks_staged_leaks: false,
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
+            checks_removals: seed.stream("checks removals").random_bool(0.2),
             has_idempotent_requests: seed.stream("has idempotent requests").random_bool(0.2),
             flushes_all: false,
             has_lock_waiters: seed.stream("has lock waiters").random_bool(0.2),

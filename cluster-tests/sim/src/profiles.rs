@@ -222,6 +222,7 @@ impl Plan {
             large_value_clients: 0,
             raises_version: false,
             changes_namespaces: false,
+            checks_removals: false,
             has_idempotent_requests: false,
             has_lock_waiters: false,
             checks_majority_liveness: false,
@@ -424,6 +425,7 @@ impl Plan {
             }
 
             Profile::Slots => Self {
+                checks_removals: true,
                 groups: 3,
                 keys: 4,
                 faults: vec![
@@ -443,6 +445,7 @@ impl Plan {
             },
 
             Profile::Versions => Self {
+                checks_removals: true,
                 raises_version: true,
                 groups: 3,
                 faults: vec![

@@ -129,6 +129,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::InvalidateLocks, 20, Profile::Locks),
     case(Mutant::PurgeBeforeEviction, 20, Profile::Origin),
     case(Mutant::PurgeUnderLease, 40, Profile::Origin),
+    case(Mutant::ExpireUnownedKeys, 20, Profile::Slots),
     case(Mutant::RiseInOneStep, 20, Profile::Versions),
 ];
 

@@ -13,6 +13,7 @@ mod locks;
 mod namespaces;
 mod read_through;
 pub(crate) mod redis;
+mod removals;
 pub(crate) mod replication_modes;
 pub(crate) mod transactions;
 
@@ -36,6 +37,7 @@ pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
         Box::new(read_through::OriginWorkload::new(seed, plan)),
         Box::new(locks::LockWorkload::new(seed, plan)),
         Box::new(idempotency::IdempotencyWorkload::new(seed, plan)),
+        Box::new(removals::RemovalWorkload::new(seed, plan)),
         Box::<cluster_version::VersionWatch>::default(),
     ]
 }
