@@ -70,8 +70,8 @@ pub use features::lock_queues::QueuedRequest;
 pub use features::locks::{LockInfo, LockResult, LockWait, LockWaiter, Locks, lock_key, was_released};
 pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use features::mirror::{
-    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
-    encode_states,
+    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, ReadState, StateRank,
+    decode_states, encode_states,
 };
 use features::read_through::Loaders;
 pub use features::read_through::{LoadedKey, ReadThrough};

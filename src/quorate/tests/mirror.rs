@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::{Client, ClientError, Put};
-use quorate_mirror::{KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, StateParts};
+use quorate_mirror::{
+    ClusterMirrorError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, StateParts,
+};
 use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::time::GroupTime;
@@ -140,6 +142,54 @@ async fn bidirectional_mirrors_converge_despite_interruptions() {
     pair.agree("last", Some("2")).await;
     pair.clients[0].delete("last").await.unwrap();
     pair.agree("last", None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
+async fn flush_of_the_standby_stops_the_mirror_until_it_is_refilled() {
+    let pair = Pair::new().await;
+    let [from, to] = &pair.clients;
+    let start = async || Mirror::new(from.clone(), to.clone(), "").await;
+    from.put("key", "1").await.unwrap();
+    let mirror = start().await.unwrap();
+    let running = tokio::spawn(async move { mirror.run().await });
+    pair.agree("key", Some("1")).await;
+
+    pair.redis(1).await.call("flushdb").await;
+    eventually("the mirror stops", async || running.is_finished().then_some(())).await;
+    for error in [running.await.unwrap().unwrap_err(), start().await.unwrap_err()] {
+        assert!(matches!(error, ClusterMirrorError::DestinationFlushed { is_two_way: false }), "{error}");
+    }
+
+    pair.clusters[1].client(0).send("DELETE", "/v1/namespaces/default.mirror", &[], "").await.json(200);
+    let _mirror = pair.mirror(0).await;
+    pair.agree("key", Some("1")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_for_a_replaced_namespace_are_refused() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+
+    // A numbered database keeps its number, and a named namespace gets a new one.
+    for name in ["5", "sessions"] {
+        let (settings, path) = (format!("/v1/namespaces/{name}"), format!("/v1/mirror/{name}"));
+        client.put(&settings, "{}").await.json(200);
+        let view = client.get(&path).await.json(200);
+        let id = [("quorate-namespace-id", view["namespace_id"].as_str().unwrap())];
+        client.put(&settings, r#"{"keys_max":1000}"#).await.json(200);
+        client.send("GET", &path, &id, "").await.json(200);
+
+        client.send("DELETE", &settings, &[], "").await.json(200);
+        client.put(&settings, "{}").await.json(200);
+        let states = format!("{path}/states");
+        for (method, path, body) in
+            [("GET", &path, ""), ("POST", &path, ""), ("POST", &states, r#"{"keys":[]}"#)]
+        {
+            let problem = client.send(method, path, &id, body).await.problem(404, "unknown-namespace");
+            assert!(problem["detail"].as_str().unwrap().contains("created again"), "{problem}");
+        }
+    }
 }
 
 /// Appends 60 elements, about 600 KB, to a list, which then needs several chunks.

@@ -8,7 +8,7 @@
 use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
@@ -16,10 +16,10 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{KeyAccess, Right};
 use quorate_node::errors::invalid_value;
 use quorate_node::{
-    KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,
+    KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, ReadState, decode_states, encode_states,
     is_mirrored_part,
 };
-use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_primitives::time::GroupTime;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ use crate::problem::{ApiError, ApiResult, in_namespace};
 use crate::query_string::Query;
 use crate::response::json;
 use crate::route::RouteAccess::Keys;
-use crate::route::parameters::{GONE, ORIGIN, PARTS};
+use crate::route::parameters::{GONE, NAMESPACE_ID, ORIGIN, PARTS};
 use crate::route::{HttpRoute, Input, OCTETS};
 use crate::value_encoding::decode_base64;
 use crate::write_request::non_null;
@@ -40,6 +40,11 @@ use crate::write_request::non_null;
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
 /// The header that lists the indexes of the requested keys whose values are too large for the response.
 const LARGE: HeaderName = HeaderName::from_static("x-quorate-large");
+/// The header with one letter for each covered key, which says whether the key exists.
+const PRESENCE: HeaderName = HeaderName::from_static("x-quorate-presence");
+/// The header with the id that the namespace had at the mirror's start. It lacks the prefix `X-Quorate-`,
+/// because a node refuses such a header if it does not know it.
+const NAMESPACE_ID_HEADER: HeaderName = HeaderName::from_static("quorate-namespace-id");
 
 /// The keys whose states are requested.
 #[derive(Deserialize)]
@@ -67,6 +72,11 @@ struct RequestedKey {
 struct MirrorView {
     /// The cluster id.
     cluster_id: String,
+    /// An id that changes when the namespace is deleted and created again.
+    namespace_id: String,
+    /// The namespace's Redis database number.
+    #[cfg_attr(test, schema(value_type = u16))]
+    db: NamespaceId,
     /// The namespace in which mirrors store their cursors: the positions from which they resume copying.
     cursors: &'static str,
     /// The group time (replicated clock) of each data group that has responded, in ms. Mirroring uses it to
@@ -88,15 +98,17 @@ struct MergedView {
 pub(super) fn routes() -> Vec<HttpRoute> {
     use ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded};
     vec![
-        HttpRoute::get("/v1/mirror/{ns}", Keys, show).named("showMirrored", "Show the cluster id").returns::<MirrorView>("The cluster"),
+        HttpRoute::get("/v1/mirror/{ns}", Keys, show).named("showMirrored", "Show the cluster id").params(&[&NAMESPACE_ID]).returns::<MirrorView>("The cluster"),
         HttpRoute::post("/v1/mirror/{ns}/states", Keys, states)
             .named("readStates", "Read the states of keys, for another cluster")
             .details(
                 "`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
                  exceeded the response size limit. `X-Quorate-Large` lists the indexes of the keys whose values need \
-                 `parts`. Each part follows its length in four little-endian bytes, and is merged with a request of its own.",
+                 `parts`. Each part follows its length in four little-endian bytes, and is merged with a request of its own. \
+                 With `gone`, `X-Quorate-Presence` has a letter for each key: `p` if it is present, `r` if a mirror has \
+                 written it and it was removed before it could expire, and otherwise `a`.",
             )
-            .params(&[&GONE, &PARTS])
+            .params(&[&GONE, &PARTS, &NAMESPACE_ID])
             .json_body("MirroredKeys", r#"{"keys": [{"key_b64": "dXNlcjo0Mg=="}]}"#)
             .response(200, "The states", &[], &[OCTETS])
             .errors(&[BadKey, Conflict, OperationRunning, InvalidValue]),
@@ -106,22 +118,33 @@ pub(super) fn routes() -> Vec<HttpRoute> {
                 "A state is applied only if it is newer than the local one. Both counts are 0 for a part that is \
                  not the last.",
             )
-            .params(&[&ORIGIN])
+            .params(&[&ORIGIN, &NAMESPACE_ID])
             .returns::<MergedView>("The numbers of states applied and ignored")
             .errors(&[BadKey, InvalidValue, QuotaExceeded, DiskFull, Conflict, OperationRunning]),
     ]
 }
 
-async fn show(State(app): State<AppState>, _: NamespaceRead) -> ApiResult {
+async fn show(State(app): State<AppState>, request: NamespaceRead, headers: HeaderMap) -> ApiResult {
+    // The group of any key can confirm that this node has not missed the namespace's deletion.
+    let namespace_id = request.check_id(&app, &headers)?;
+    let any_key = Key::new(request.id, b"").map_err(Error::internal)?;
+    app.node.namespaces().confirm(&any_key, request.deadline).await?;
+
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     let group_times_ms = app.node.mirror().group_times().await;
-    json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS, group_times_ms })
+    json(&MirrorView { cluster_id, namespace_id, db: request.id, cursors: MIRROR_CURSORS, group_times_ms })
 }
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
-async fn states(State(app): State<AppState>, request: NamespaceRead, body: RequestBody) -> ApiResult {
+async fn states(
+    State(app): State<AppState>,
+    request: NamespaceRead,
+    headers: HeaderMap,
+    body: RequestBody,
+) -> ApiResult {
+    request.check_id(&app, &headers)?;
     let NamespaceRead { name: namespace, query, deadline, .. } = request;
     let only_gone = query.flag("gone")?;
     let requested: StatesRequest = body.object(&app).await?;
@@ -142,21 +165,33 @@ async fn states(State(app): State<AppState>, request: NamespaceRead, body: Reque
         return Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response());
     }
 
-    let mut states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
+    let states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS.0.to_owned()), (KEYS, states.len().to_string())];
 
     // `state.is_large()` means that the value must be requested with `parts`.
-    let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
+    let large = states.iter().enumerate().filter(|(_, read)| !only_gone && read.state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
+    let presence: String =
+        if only_gone { states.iter().map(presence_letter).collect() } else { String::new() };
 
     // Omit absent keys unless `gone` is set. If a changed key no longer exists, the mirror gets a later
     // watch event for its removal. The key may also have been evicted rather than deleted.
+    let mut states: Vec<_> = states.into_iter().map(|read| (read.key, read.state)).collect();
     states.retain(|(_, state)| match state {
         MirroredState::Entry(..) => !only_gone && !state.is_large(),
         MirroredState::Deleted(..) => true,
         MirroredState::Absent(..) => only_gone,
     });
-    Ok((StatusCode::OK, headers, [(LARGE, large)], encode_states(&states)).into_response())
+    Ok((StatusCode::OK, headers, [(LARGE, large), (PRESENCE, presence)], encode_states(&states))
+        .into_response())
+}
+
+fn presence_letter(read: &ReadState) -> char {
+    match read.state {
+        MirroredState::Entry(..) => 'p',
+        _ if read.is_removed => 'r',
+        _ => 'a',
+    }
 }
 
 /// Returns the next part, after its length in four little-endian bytes.
@@ -172,7 +207,13 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
     Some((decode_base64(&requested.key_b64)?.into(), deleted))
 }
 
-async fn merge(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
+async fn merge(
+    State(app): State<AppState>,
+    request: NamespaceWrite,
+    headers: HeaderMap,
+    body: RequestBody,
+) -> ApiResult {
+    request.check_id(&app, &headers)?;
     let NamespaceWrite { name: namespace, query, deadline, .. } = request;
 
     // The id of the source cluster.
@@ -196,6 +237,21 @@ pub(super) struct NamespaceRequest<const WRITES: bool> {
 
 type NamespaceRead = NamespaceRequest<false>;
 pub(super) type NamespaceWrite = NamespaceRequest<true>;
+
+impl<const WRITES: bool> NamespaceRequest<WRITES> {
+    /// Returns the namespace's id, or fails if the request names another. If this node has missed a deletion,
+    /// the request's reads fail, and it is checked again with newer metadata.
+    fn check_id(&self, app: &AppState, headers: &HeaderMap) -> Result<String> {
+        let id = app.node.mirror().namespace_id(self.id)?;
+        if headers.get_all(NAMESPACE_ID_HEADER).iter().all(|named| *named == id) {
+            return Ok(id);
+        }
+
+        let detail =
+            format!("the namespace {} was deleted and created again since the mirror started", self.name);
+        Err(Error::not_applied(ErrorKind::UnknownNamespace, detail))
+    }
+}
 
 impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES> {
     type Rejection = ApiError;

@@ -162,6 +162,11 @@ pub(crate) const CANCELLED_WAIT: Parameter = header(
     "`true`: the owner has cancelled a wait for the lock, so its attempts get 423 for the next ten seconds",
     Choice(&["true", "false"]),
 );
+pub(crate) const NAMESPACE_ID: Parameter = header(
+    "Quorate-Namespace-Id",
+    "The `namespace_id` that the namespace must still have. Otherwise the request fails with `unknown-namespace`",
+    ANY_TEXT,
+);
 pub(crate) const FILL_LEASE: Parameter = query(
     "fill",
     "On a miss, request a fill lease of this duration to fetch the value from the origin. See the \

@@ -86,6 +86,17 @@ pub struct KnownDeletion {
     pub version: u64,
 }
 
+/// A key's state, as [`Mirror::states`] has read it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadState {
+    /// The key.
+    pub key: Bytes,
+    /// The state.
+    pub state: MirroredState,
+    /// Whether a mirror has written the key, and it was removed here before it could expire.
+    pub is_removed: bool,
+}
+
 /// The result of merging states from another cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MergeCounts {
@@ -180,6 +191,19 @@ impl EntryAndStamp<'_> {
         MirrorStamp::read(&self.stamp.entry.as_ref()?.value)
     }
 
+    /// Returns whether a mirrored entry is gone, although it cannot have expired. `lifetime_ms` is the time
+    /// after which the namespace's settings may remove any entry.
+    fn is_removed(&self, lifetime_ms: Option<u64>) -> bool {
+        let (None, Some(stamp)) = (&self.entry.entry, &self.stamp.entry) else { return false };
+
+        // A stamp outlives its entry by the TTL of a tombstone.
+        let now_ms = self.stamp.time_ms;
+        let tombstone_ms = MIRROR_TOMBSTONE_TTL.as_millis() as u64;
+        let has_expired = stamp.expiry_time.is_some_and(|time_ms| time_ms.ms_since(now_ms) <= tombstone_ms)
+            || lifetime_ms.is_some_and(|lifetime_ms| now_ms.ms_since(stamp.modified_ms) >= lifetime_ms);
+        !has_expired && self.stamp().is_some_and(|stamp| stamp.change == StampedChange::Put)
+    }
+
     /// Returns whether the entry has the name and the metadata of a lock, and was written in this cluster.
     fn may_be_own_lock(&self, key: &[u8], cluster: &Bytes) -> bool {
         let is_like_lock = |entry: &Entry| entry.content == Content::Json && entry.expiry_time.is_some();
@@ -250,6 +274,16 @@ impl Mirror<'_> {
         join_all(metadata.groups.keys().copied().map(time_of)).await.into_iter().flatten().collect()
     }
 
+    /// Returns an id that no earlier or later namespace of this name has: its database number, and the epoch
+    /// in which that number was last freed.
+    ///
+    /// # Errors
+    /// If this node has no cluster metadata yet.
+    pub fn namespace_id(&self, db: NamespaceId) -> Result<String> {
+        let metadata = self.node.requests().router.require_metadata()?;
+        Ok(format!("{db}.{}", metadata.namespace_epochs.deleted_at(db)))
+    }
+
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
     /// reported for it, if any. `only_gone` is for a caller that only wants to know which keys no longer
     /// exist: no values are read, and a missing key is always [`MirroredState::Absent`]. The result may
@@ -265,8 +299,10 @@ impl Mirror<'_> {
         keys: &[(Bytes, Option<KnownDeletion>)],
         only_gone: bool,
         deadline: Instant,
-    ) -> Result<Vec<(Bytes, MirroredState)>> {
+    ) -> Result<Vec<ReadState>> {
         let namespaces = self.namespace_ids(namespace).await?;
+        let settings = self.node.namespaces().settings_of(namespaces.own);
+        let lifetime_ms = settings.ttl_max_ms.into_iter().chain(settings.idle_ttl_ms).min();
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
         let part = if only_gone { ValuePart::Metadata } else { ValuePart::UpTo(chunk_bytes() as u64) };
@@ -292,7 +328,8 @@ impl Mirror<'_> {
                     break;
                 }
 
-                states.push((key.clone(), found.state(&cluster, *deleted, only_gone)));
+                let state = found.state(&cluster, *deleted, only_gone);
+                states.push(ReadState { key: key.clone(), state, is_removed: found.is_removed(lifetime_ms) });
                 bytes += key.len() + found.entry.entry.as_ref().map_or(0, Entry::uncompressed_bytes);
                 if bytes >= MIRROR_STATES_BYTES_MAX {
                     return Ok(states);

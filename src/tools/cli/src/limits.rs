@@ -30,6 +30,12 @@ pub const MIRROR_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mirror to Redis checks whether it has caught up.
 pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a mirror to Redis checks that the server still has its keys.
+pub const MIRROR_VERIFY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a mirror to a cluster or to Kafka looks for the namespaces and libraries that it leaves out.
+pub const MIRROR_OMISSIONS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long such a mirror looks for them when it is stopped.
+pub const MIRROR_LAST_SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest batch of Kafka records, in bytes. A broker accepts about twice as much by default.
 pub const KAFKA_BATCH_BYTES_MAX: usize = 512 << 10;
 /// The largest record that is sent to Kafka, in bytes. By default, a broker closes the connection at 100 MiB.

@@ -49,11 +49,14 @@ impl DatabaseSelection {
     }
 }
 
+/// Returns whether imports or mirrors keep their own records in this namespace.
+pub(crate) fn is_internal(name: &str) -> bool {
+    name == IMPORTS || name == MIRROR_CURSORS || name.ends_with(MIRROR_STAMPS)
+}
+
 /// Returns whether a namespace with an application's keys is missing from a copy of all databases.
 pub(crate) fn is_left_out(selection: DatabaseSelection, id: NamespaceId, name: &str) -> bool {
-    // Imports and mirrors keep their own records in these namespaces.
-    let is_internal = name == IMPORTS || name == MIRROR_CURSORS || name.ends_with(MIRROR_STAMPS);
-    selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal
+    selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal(name)
 }
 
 /// Returns a warning if a namespace [is left out](is_left_out).

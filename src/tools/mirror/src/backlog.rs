@@ -125,9 +125,9 @@ impl<D: MirrorDestination> Mirror<D> {
         // A destination that cannot recognise an outdated state needs the states in order, so wait until no
         // other transfer has the key.
         let _claim = if D::RESOLVES_CONFLICTS { None } else { Some(self.claims.claim(key).await) };
-        let request = self.states_request(&KeyBatch::from([(key.clone(), deleted)]), "parts=true");
+        let request = self.from.states_request(&KeyBatch::from([(key.clone(), deleted)]), "parts=true");
         let requested_ms = clock::wall_ms();
-        let body = self.from.open(&request).await?;
+        let body = self.from.client().open(&request).await?;
         let parts = StateParts::new(key.clone(), body, requested_ms.as_ms()..=clock::wall_ms().as_ms());
         self.stats.count(self.to.merge_parts(parts).await?);
         if D::RESOLVES_CONFLICTS {

@@ -13,6 +13,8 @@ use quorate_client::{ClientError, ResponseBody};
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use crate::MirrorStats;
+
 /// How long a transfer waits for the source to send more data, and for another cluster to accept a part.
 pub(crate) const PART_TIMEOUT: Duration = Duration::from_secs(20);
 const PART_BYTES_MAX: usize = 16 << 20;
@@ -27,6 +29,12 @@ pub trait MirrorDestination: Send + Sync {
     /// that it has. Otherwise the destination is an exact copy: it gets the states of each key in order,
     /// including expiries and evictions.
     const RESOLVES_CONFLICTS: bool;
+
+    /// Runs beside the mirror, and stops it with an error if a store has changed so that the copy would be
+    /// lost or stay incomplete. A destination whose owner watches for that returns at once.
+    fn watch(&self, _stats: &MirrorStats) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async { Ok(()) }
+    }
 
     /// Returns the cursor of the change feed that an earlier run has saved. Without one, the mirror starts
     /// with a full copy.

@@ -14,6 +14,8 @@ mod backlog;
 mod claims;
 mod cluster;
 mod destination;
+mod namespace;
+mod pinned;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,29 +23,25 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use hyper::Method;
 use hyper::header::HeaderName;
 use parking_lot::Mutex;
-use quorate_client::{
-    ApiRequest, ApiResponse, ChangeStream, Client, ClientError, RawEvent, WatchOptions, decode_key, encode,
-};
+use quorate_client::{ApiResponse, ChangeStream, Client, ClientError, RawEvent, WatchOptions, decode_key};
 use quorate_runtime::clock;
 use serde::Deserialize;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use self::backlog::Backlog;
 use self::claims::Claims;
-pub use self::cluster::ClusterDestination;
+pub use self::cluster::{ClusterDestination, ClusterMirrorError};
 pub use self::destination::{
     KeyStates, KeysPage, MergedStates, MirrorDestination, MirrorError, MirrorErrorScope, StateParts,
 };
+pub use self::namespace::MirroredNamespace;
+pub use self::pinned::{PinnedCluster, Replacement};
 
 /// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
@@ -69,6 +67,8 @@ pub struct MirrorStats {
     /// All changes up to this time have been mirrored, in ns on the boot clock (a monotonic clock that also
     /// runs during suspend). 0 until a full copy is complete.
     mirrored_ns: AtomicU64,
+    /// The destination still had the mirrored keys at this time, on the same clock. `None` if nothing checks.
+    confirmed_ns: Mutex<Option<u64>>,
     /// The last error of each key that could not be mirrored.
     failed: Mutex<BTreeMap<Bytes, String>>,
 }
@@ -82,8 +82,14 @@ impl MirrorStats {
 
     /// Returns how far the destination lags behind the source. `None` during the first full copy.
     pub fn lag(&self) -> Option<Duration> {
-        let mirrored_ns = Some(self.mirrored_ns.load(Relaxed)).filter(|mirrored_ns| *mirrored_ns > 0)?;
-        Some(Duration::from_nanos(clock::boot_ns().saturating_sub(mirrored_ns)))
+        let complete_ns = self.mirrored_ns.load(Relaxed).min(self.confirmed_ns.lock().unwrap_or(u64::MAX));
+        (complete_ns > 0).then(|| Duration::from_nanos(clock::boot_ns().saturating_sub(complete_ns)))
+    }
+
+    /// Records that the destination still had the mirrored keys at this boot clock time, in ns. The lag is
+    /// at least the time since then, so it grows while the destination is down, even if no key changes.
+    pub fn confirm_destination(&self, time_ns: u64) {
+        *self.confirmed_ns.lock() = Some(time_ns);
     }
 
     /// Returns whether the destination has every change that the source's groups had applied at this boot
@@ -101,20 +107,13 @@ impl MirrorStats {
 /// Mirrors a namespace's keys to a destination, which is another cluster by default.
 #[derive(Debug)]
 pub struct Mirror<D = ClusterDestination> {
-    from: Client,
+    from: MirroredNamespace,
     to: D,
     prefix: String,
     stats: Arc<MirrorStats>,
     backlog: Mutex<Backlog>,
     backlog_changed: Notify,
     claims: Claims,
-}
-
-/// A page of a cluster's scan.
-#[derive(Deserialize)]
-struct ScanPage {
-    entries: Vec<NamedKey>,
-    cursor: Option<String>,
 }
 
 /// A key, with the time and version of its deletion if it was deleted.
@@ -136,18 +135,25 @@ impl Mirror {
     /// Creates a mirror of the keys with `prefix`, between the namespaces of the two clients.
     ///
     /// # Errors
-    /// If a cluster is unreachable, or both clients point to the same cluster.
-    pub async fn new(from: Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
-        let to = ClusterDestination::new(&from, to, prefix).await?;
-        Ok(Self::with_destination(from, to, prefix))
+    /// If a cluster is unreachable, or both clients point to the same cluster. Also if the source's
+    /// namespace was replaced, or the destination flushed, since the last run.
+    pub async fn new(from: Client, to: Client, prefix: &str) -> Result<Self, ClusterMirrorError> {
+        let to = ClusterDestination::new(from, to, prefix).await?;
+        Ok(Self::with_destination(to.source.clone(), to, prefix))
+    }
+
+    /// Returns the namespaces of the source and of the destination.
+    pub fn namespaces(&self) -> (MirroredNamespace, MirroredNamespace) {
+        (self.from.clone(), self.to.namespace.clone())
     }
 }
 
 impl<D: MirrorDestination> Mirror<D> {
-    /// Creates a mirror of the keys with `prefix`, from the client's namespace to any destination.
-    pub fn with_destination(from: Client, to: D, prefix: &str) -> Self {
+    /// Creates a mirror of the keys with `prefix`, from a namespace to any destination. Its client should
+    /// be that of a [`PinnedCluster`].
+    pub fn with_destination(from: impl Into<MirroredNamespace>, to: D, prefix: &str) -> Self {
         Self {
-            from,
+            from: from.into(),
             to,
             prefix: prefix.to_owned(),
             stats: Arc::default(),
@@ -166,16 +172,18 @@ impl<D: MirrorDestination> Mirror<D> {
     ///
     /// # Errors
     /// If either side rejects a request with a permanent error, unless that concerns only [some
-    /// keys](MirrorStats::failed_keys).
+    /// keys](MirrorStats::failed_keys). Also if the source's namespace is deleted, or the destination
+    /// [reports a change](MirrorDestination::watch).
     pub async fn run(&self) -> Result<(), D::Error> {
         // Clear the backlog: an earlier run may have left a cursor there that is past keys whose transfer it
         // did not finish.
         *self.backlog.lock() = Backlog::default();
         self.stats.failed.lock().clear();
-        tokio::try_join!(self.copy_and_follow(), self.drain_backlog()).map(drop)
+        tokio::try_join!(self.to.watch(&self.stats), self.copy_and_follow(), self.drain_backlog()).map(drop)
     }
 
     async fn copy_and_follow(&self) -> Result<(), D::Error> {
+        retry_temporary(|| self.from.confirm()).await?;
         let after = retry_temporary(|| self.to.saved_cursor()).await?;
         // `in_sync` is false while a full copy is needed.
         let mut in_sync = after.is_some();
@@ -183,7 +191,7 @@ impl<D: MirrorDestination> Mirror<D> {
         options.values = false;
         options.progress = PROGRESS;
         options.after = after;
-        let mut changes = self.from.changes(options);
+        let mut changes = self.from.client().changes(options);
         // A stream without a cursor would skip changes when it reconnects, so the copy waits for the first
         // event.
         while changes.cursor().is_none() {
@@ -255,6 +263,9 @@ impl<D: MirrorDestination> Mirror<D> {
 
     /// Copies all keys of the source, then removes those that exist only at the destination.
     async fn copy(&self) -> Result<(), D::Error> {
+        // The change feed also requests a copy if the namespace was deleted.
+        retry_temporary(|| self.from.confirm()).await?;
+
         // Transfer the claimed keys again. A transfer in flight may have read its key before a flush, and
         // write it after the copy has listed the destination's keys.
         self.defer(self.claims.keys());
@@ -295,7 +306,7 @@ impl<D: MirrorDestination> Mirror<D> {
         if of_destination {
             self.to.keys(&self.prefix, cursor).await
         } else {
-            Ok(scan(&self.from, &self.prefix, cursor).await?)
+            Ok(self.from.keys(&self.prefix, cursor).await?)
         }
     }
 
@@ -322,9 +333,9 @@ impl<D: MirrorDestination> Mirror<D> {
         let mut count_max = keys.len();
         while !keys.is_empty() {
             let requested = first_keys(keys, count_max);
-            let request = self.states_request(&requested, &format!("gone={only_removed}"));
+            let request = self.from.states_request(&requested, &format!("gone={only_removed}"));
             let requested_ms = clock::wall_ms();
-            let response = retry_temporary(|| self.from.call(&request)).await?;
+            let response = retry_temporary(|| self.from.client().call(&request)).await?;
 
             // The response covers the first `count` keys. The remaining ones did not fit into it.
             let count = header_numbers(&response, KEYS).first().copied().unwrap_or(0);
@@ -364,18 +375,6 @@ impl<D: MirrorDestination> Mirror<D> {
             self.backlog_changed.notify_one();
         }
     }
-
-    fn states_request(&self, keys: &KeyBatch, query: &str) -> ApiRequest {
-        let requested = keys.iter().map(|(key, deleted)| match deleted {
-            Some((time_ms, version)) => {
-                json!({ "key_b64": BASE64.encode(key), "deleted_ms": time_ms, "deleted_version": version })
-            }
-            None => json!({ "key_b64": BASE64.encode(key) }),
-        });
-        let body = json!({ "keys": requested.collect::<Vec<_>>() });
-        let path = format!("/v1/mirror/{}/states?{query}", encode(self.from.namespace_name().as_bytes()));
-        ApiRequest::new(Method::POST, path).json(&body).idempotent()
-    }
 }
 
 /// Returns the time up to which all changes have been received, in ns on the boot clock. The clock is read
@@ -383,17 +382,6 @@ impl<D: MirrorDestination> Mirror<D> {
 fn caught_up_ns(changes: &ChangeStream) -> Option<u64> {
     let now_ns = clock::boot_ns();
     Some(now_ns.saturating_sub(changes.age()?.as_nanos() as u64))
-}
-
-/// Returns a page of the keys in a client's namespace.
-async fn scan(of: &Client, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
-    let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
-    let namespace = encode(of.namespace_name().as_bytes());
-    let prefix = encode(prefix.as_bytes());
-    let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
-    let page: ScanPage = of.call(&ApiRequest::new(Method::GET, path)).await?.parse()?;
-    let keys = page.entries.into_iter().filter_map(|entry| decode_key(entry.key, entry.key_b64));
-    Ok(KeysPage { keys: keys.collect(), cursor: page.cursor })
 }
 
 /// Returns as many of the first keys as fit into one request.

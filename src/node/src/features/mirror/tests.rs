@@ -205,6 +205,28 @@ fn deletion_at_the_origin_wins_despite_clock_skew() {
     assert_eq!((value(&a), value(&b)), (None, None));
 }
 
+#[test]
+fn mirrored_entry_counts_as_removed_only_if_it_cannot_have_expired() {
+    let mut cluster = OneCluster::new("a", 10);
+    let is_removed = |cluster: &OneCluster, lifetime_ms| cluster.found(|found| found.is_removed(lifetime_ms));
+    let rank = StateRank { time_ms: GroupTime::from_ms(1), cluster: "b".into(), version: 1 };
+    cluster.take(&MirroredState::Entry(rank, entry("value".into(), 1, 1), GroupTime::ZERO), &"b".into());
+    assert!(!is_removed(&cluster, None));
+
+    cluster.delete();
+    cluster.time_ms += 100;
+    assert_eq!(
+        [None, Some(101), Some(100)].map(|lifetime_ms| is_removed(&cluster, lifetime_ms)),
+        [true, true, false]
+    );
+
+    for (ttl_ms, expected) in [(101, true), (100, false)] {
+        let expiry_time = GroupTime::from_ms(10 + ttl_ms + MIRROR_TOMBSTONE_TTL.as_millis() as u64);
+        cluster.stamp.as_mut().unwrap().expiry_time = Some(expiry_time);
+        assert_eq!(is_removed(&cluster, None), expected);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
     #[test]

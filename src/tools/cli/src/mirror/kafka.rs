@@ -17,6 +17,7 @@ use hyper::Method;
 use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::Failure;
 use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
+use quorate_mirror::PinnedCluster;
 use quorate_runtime::clock;
 use rskafka::chrono::DateTime;
 use rskafka::record::Record;
@@ -25,6 +26,9 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use self::topic::{Topic, warn_without_value};
+use super::MirrorArgs;
+use super::failures::unless_replaced;
+use super::omissions::Omissions;
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor, which is its position in the
@@ -43,7 +47,7 @@ const BETWEEN_PAGES: Duration = Duration::from_millis(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic to which keys are mirrored.
-pub(super) struct KafkaMirror {
+struct KafkaMirror {
     from: Client,
     prefix: String,
     cursor_key: String,
@@ -66,9 +70,17 @@ struct EntriesPage {
     cursor: Option<String>,
 }
 
+/// Mirrors to the topic in `--to`, until the mirror fails or a signal arrives.
+pub(super) async fn run(from: Client, args: &MirrorArgs) -> Result<(), Failure> {
+    let source = PinnedCluster::new(from).await.map_err(read_failed)?;
+    let omissions = Omissions::at_start(source.client(), args).await?;
+    let mut mirror = KafkaMirror::new(source.client().clone(), &args.to, &args.prefix).await?;
+    omissions.report_during(unless_replaced(&source, mirror.run())).await
+}
+
 impl KafkaMirror {
     /// Connects to the brokers of `kafka://HOST:PORT[,HOST:PORT…]/TOPIC`.
-    pub(super) async fn new(from: Client, to: &str, prefix: &str) -> Result<Self, Failure> {
+    async fn new(from: Client, to: &str, prefix: &str) -> Result<Self, Failure> {
         let named = to.strip_prefix(SCHEME).and_then(|rest| rest.rsplit_once('/'));
         let named = named.filter(|(brokers, topic)| !brokers.is_empty() && !topic.is_empty());
         let (brokers, topic) =
@@ -87,7 +99,7 @@ impl KafkaMirror {
     }
 
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
-    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self) -> Result<(), Failure> {
         let after = self.load_cursor().await?;
 
         // The scan cursor of the full copy's next page: empty for the first page, and `None` once the copy

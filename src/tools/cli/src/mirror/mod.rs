@@ -11,24 +11,27 @@ use axum::routing::get;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_backup_import::redis_client::RedisAddress;
-use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::command_context::{ApiSession, check_endpoint};
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::text_format::plural;
-use quorate_client::{TlsPolicy, parse_endpoint_with};
+use quorate_client::{Client, TlsPolicy, parse_endpoint_with};
 use quorate_mirror::{Mirror, MirrorStats};
 use quorate_primitives::redact::redact_url;
 use quorate_telemetry::metrics::Scrape;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
+use self::failures::cluster_mirror_failed;
+use self::omissions::Omissions;
 use self::redis::RedisMirror;
 use crate::redis_commands::shown_key;
 
+mod failures;
 mod group_time;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod omissions;
 mod redis;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,8 +53,8 @@ pub(crate) struct MirrorArgs {
     /// Mirror only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Namespace to mirror; it must exist in both clusters [default: `default`; for a Redis, the database in
-    /// the URL or all databases below 1024]
+    /// Namespace to mirror; it must exist in both clusters [default: `default`, if no other has keys; for a
+    /// Redis, the database in the URL or all databases below 1024]
     #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     ns: Option<String>,
     /// Accept a Redis that has data: overwrite its keys and function libraries, and delete those that the
@@ -107,9 +110,9 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
 
     let namespace = args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT);
     let from = session.client.inner_at(sources).namespace(namespace);
-    let running = RunningMirrors::default();
 
     if redis::is_url(&args.to) {
+        let running = RunningMirrors::default();
         let address = RedisAddress::parse(&args.to, session.client.tls())?;
         let mirror = RedisMirror::new(from, address, &args, running.clone()).await?;
         return monitor(mirror.run(), running, args.metrics).await;
@@ -131,7 +134,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
                 "--metrics is not supported when mirroring to Kafka",
             ));
         }
-        return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
+        return kafka::run(from, &args).await;
     }
 
     let endpoints: Result<Vec<String>, _> =
@@ -139,17 +142,23 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     let endpoints =
         endpoints.map_err(|error| Failure::usage("Invalid --to", error.to_string()).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(namespace);
-    let mirror = Mirror::new(from.clone(), to.clone(), &args.prefix).await.map_err(read_failed)?;
+    run_to_cluster(from, to, &args).await
+}
 
-    tokio::spawn(group_time::watch("source", from));
-    tokio::spawn(group_time::watch("destination", to));
-    running.lock().push(mirror.stats().clone());
+async fn run_to_cluster(from: Client, to: Client, args: &MirrorArgs) -> Result<(), Failure> {
+    let omissions = Omissions::at_start(&from, args).await?;
+    let failed = |error| cluster_mirror_failed(error, args, from.namespace_name());
+    let mirror = Mirror::new(from.clone(), to, &args.prefix).await.map_err(failed)?;
 
-    let mirroring = async {
+    let (source, destination) = mirror.namespaces();
+    tokio::spawn(group_time::watch("source", source.client().clone()));
+    tokio::spawn(group_time::watch("destination", destination.client().clone()));
+
+    let mirroring = omissions.comparing_libraries(source, destination).report_during(async {
         notice("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
-        mirror.run().await.map_err(read_failed)
-    };
-    monitor(mirroring, running, args.metrics).await
+        mirror.run().await.map_err(failed)
+    });
+    monitor(mirroring, Arc::new(Mutex::new(vec![mirror.stats().clone()])), args.metrics).await
 }
 
 /// Runs `mirroring` while it reports the progress, and serves the metrics if there is an address for them.

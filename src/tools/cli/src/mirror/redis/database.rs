@@ -40,6 +40,17 @@ impl RedisDatabase {
         Self { server, number }
     }
 
+    /// Returns whether any key has this prefix.
+    pub(super) async fn has_keys(&self, prefix: &str) -> Result<bool, RedisError> {
+        let mut page = self.keys(prefix, None).await?;
+        while page.keys.is_empty()
+            && let Some(cursor) = &page.cursor
+        {
+            page = self.keys(prefix, Some(cursor)).await?;
+        }
+        Ok(!page.keys.is_empty())
+    }
+
     async fn write(
         &self,
         entries: Entries,

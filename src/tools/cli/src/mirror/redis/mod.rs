@@ -13,7 +13,8 @@
 //!    feed alone does not.
 //! 2. The function libraries are copied.
 //! 3. Every mirror has delivered the changes that were applied before the end of step 1.
-//! 4. The Redis process that acknowledged those changes is still running, and has evicted no key.
+//! 4. The Redis process that acknowledged those changes is still running, was not flushed, and has
+//!    evicted no key.
 
 mod database;
 mod server;
@@ -24,7 +25,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use hyper::Method;
+use parking_lot::Mutex;
 use quorate_api::types::NamespaceView;
 use quorate_backup_import::redis_client::{RedisAddress, RedisReply};
 use quorate_backup_import::target_reader::ImportTarget;
@@ -33,8 +34,8 @@ use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::signals::Signals;
 use quorate_cli_io::text_format::plural;
-use quorate_client::{ApiRequest, Client};
-use quorate_mirror::{Mirror, MirrorError, MirrorErrorScope, MirrorStats};
+use quorate_client::Client;
+use quorate_mirror::{Mirror, MirrorError, MirrorErrorScope, MirrorStats, MirroredNamespace, PinnedCluster};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_runtime::clock;
 use quorate_state::rdb::{dump_libraries, load_libraries};
@@ -43,8 +44,9 @@ use tokio::time::{Instant, sleep};
 
 use self::database::RedisDatabase;
 use self::server::{Pipeline, RedisError, RedisServer};
+use super::failures::unless_replaced;
 use super::{MirrorArgs, RunningMirrors};
-use crate::limits::{MIRROR_BARRIER_POLL_INTERVAL, MIRROR_SURVEY_INTERVAL};
+use crate::limits::{MIRROR_BARRIER_POLL_INTERVAL, MIRROR_SURVEY_INTERVAL, MIRROR_VERIFY_INTERVAL};
 use crate::redis_databases::{DatabaseSelection, left_out_warning, require_none_left_out};
 
 /// Returns whether `--to` names a Redis.
@@ -54,7 +56,10 @@ pub(super) fn is_url(to: &str) -> bool {
 
 /// A mirror of one or all databases to a Redis.
 pub(super) struct RedisMirror {
+    cluster: PinnedCluster,
     source: ImportTarget,
+    /// The source's namespaces. They outlive a restart of the Redis, during which one could be deleted.
+    namespaces: Mutex<BTreeMap<NamespaceId, MirroredNamespace>>,
     address: RedisAddress,
     selection: DatabaseSelection,
     prefix: String,
@@ -68,8 +73,9 @@ struct DatabaseMirrors {
     server: Arc<RedisServer>,
     stats: BTreeMap<NamespaceId, Arc<MirrorStats>>,
     tasks: JoinSet<Result<(), RedisError>>,
-    /// The server's count of evicted keys at the last barrier, or before the first write.
+    /// The server's count of evicted keys at the last check, or before the first write.
     evicted_keys: u64,
+    verified_at: Instant,
 }
 
 /// A point in time that the mirrors have to pass.
@@ -90,19 +96,61 @@ impl RedisMirror {
         args: &MirrorArgs,
         running: RunningMirrors,
     ) -> Result<Self, Failure> {
-        let server = RedisServer::connect(&address).await?;
-        // Send one request without retries first. The requests below are retried for a long time, which
-        // would hide a wrong address.
-        from.call(&ApiRequest::new(Method::GET, "/v1/namespaces")).await.map_err(read_failed)?;
-        let source = ImportTarget { client: from };
-        let selection = select(args.ns.as_deref(), address.database, &source.namespaces().await?)?;
-        let prefix = args.prefix.clone();
-        let mirror =
-            Self { source, address, selection, prefix, running, is_stopping: AtomicBool::new(false) };
+        let server = Arc::new(RedisServer::connect(&address).await?);
+        // This request has no retries. Those below are retried for a long time, which would hide a wrong
+        // address.
+        let cluster = PinnedCluster::new(from).await.map_err(read_failed)?;
+        let source = ImportTarget { client: cluster.client().clone() };
+        let views = source.namespaces().await?;
+
+        let mirror = Self {
+            selection: select(args.ns.as_deref(), address.database, &views)?,
+            cluster,
+            source,
+            namespaces: Mutex::default(),
+            address,
+            prefix: args.prefix.clone(),
+            running,
+            is_stopping: AtomicBool::new(false),
+        };
+        mirror.refuse_empty_source(&server, &views).await?;
         if !args.replace {
             mirror.require_empty(&server).await?;
         }
         Ok(mirror)
+    }
+
+    /// Fails if the mirror would only delete keys. The cluster has then probably lost its data, and the Redis
+    /// has the only copy.
+    async fn refuse_empty_source(
+        &self,
+        server: &Arc<RedisServer>,
+        views: &BTreeMap<String, NamespaceView>,
+    ) -> Result<(), Failure> {
+        let used: BTreeSet<NamespaceId> =
+            views.values().filter(|view| view.keys > 0).map(|view| view.db).collect();
+        for namespace in used.into_iter().filter(|namespace| self.selection.database_of(*namespace).is_some())
+        {
+            if self.namespace(namespace).has_keys(&self.prefix).await.map_err(read_failed)? {
+                return Ok(());
+            }
+        }
+
+        for database in
+            server.info.databases().filter(|database| self.selection.namespace_of(*database).is_some())
+        {
+            if RedisDatabase::new(server.clone(), database).has_keys(&self.prefix).await? {
+                let detail = format!(
+                    "the cluster has no keys to mirror, but database {database} of {} has some, which even \
+                     --replace does not delete then",
+                    self.address
+                );
+                return Err(Failure::new(Exit::Conflict, "The source is empty", detail).hint(
+                    "if the cluster has lost its keys, import them from the Redis; otherwise delete them there",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the Redis has keys or libraries that the mirror would overwrite or delete. Otherwise a
@@ -131,7 +179,7 @@ impl RedisMirror {
             signals.next().await;
         };
         tokio::select! {
-            result = self.mirror_through_restarts() => result,
+            result = unless_replaced(&self.cluster, self.mirror_through_restarts()) => result,
             () = interrupted => {
                 let detail = format!("{} has not caught up, and may lack acknowledged writes", self.address);
                 Err(Failure::new(Exit::Unknown, "The mirror was interrupted", detail))
@@ -151,6 +199,10 @@ impl RedisMirror {
                         "{} has restarted or failed over, so all keys are copied again.",
                         self.address
                     ));
+                    self.running.lock().clear();
+                }
+                Err(RedisError::Flushed) => {
+                    warn(&format!("{} was flushed, so all keys are copied again.", self.address));
                     self.running.lock().clear();
                 }
                 Err(RedisError::Unavailable(problem)) => {
@@ -198,6 +250,9 @@ impl RedisMirror {
                     pending = None;
                 }
 
+                if mirrors.verified_at.elapsed() >= MIRROR_VERIFY_INTERVAL {
+                    mirrors.verify_server().await?;
+                }
                 mirrors.check_tasks()?;
                 sleep(MIRROR_BARRIER_POLL_INTERVAL).await;
             }
@@ -242,13 +297,17 @@ impl RedisMirror {
         if mirrors.stats.contains_key(&namespace) {
             return;
         }
-        let name =
-            if namespace == DEFAULT_NAMESPACE { NAMESPACE_DEFAULT.to_owned() } else { namespace.to_string() };
         let destination = RedisDatabase::new(mirrors.server.clone(), database);
-        let mirror = Mirror::with_destination(self.source.client.namespace(&name), destination, &self.prefix);
+        let mirror = Mirror::with_destination(self.namespace(namespace), destination, &self.prefix);
+        mirror.stats().confirm_destination(0);
         mirrors.stats.insert(namespace, mirror.stats().clone());
         self.running.lock().push(mirror.stats().clone());
         mirrors.tasks.spawn(async move { mirror.run().await });
+    }
+
+    fn namespace(&self, id: NamespaceId) -> MirroredNamespace {
+        let name = if id == DEFAULT_NAMESPACE { NAMESPACE_DEFAULT.to_owned() } else { id.to_string() };
+        self.namespaces.lock().entry(id).or_insert_with(|| self.source.client.namespace(&name).into()).clone()
     }
 
     /// Returns whether the Redis's libraries are made equal to the cluster's, including deletions. All
@@ -281,23 +340,43 @@ impl RedisMirror {
 impl DatabaseMirrors {
     fn new(server: RedisServer) -> Self {
         let evicted_keys = server.info.evicted_keys();
-        Self { server: Arc::new(server), stats: BTreeMap::new(), tasks: JoinSet::new(), evicted_keys }
+        Self {
+            server: Arc::new(server),
+            stats: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            evicted_keys,
+            verified_at: Instant::now(),
+        }
     }
 
     async fn have_passed(&mut self, barrier: Barrier) -> Result<bool, RedisError> {
         if !self.stats.values().all(|stats| stats.has_mirrored_until(barrier.applied_ns)) {
             return Ok(false);
         }
+        self.verify_server().await
+    }
 
+    /// Fails if the server has lost keys. Returns `false` if it does not respond.
+    async fn verify_server(&mut self) -> Result<bool, RedisError> {
         // This request also detects a restart, which mirrors without changes to send would not notice.
-        let Some(stats) = unless_temporary(self.server.stats().await)? else { return Ok(false) };
+        let requested_ns = clock::boot_ns();
+        let info = unless_temporary(self.server.stats().await)?;
+        self.verified_at = Instant::now();
+        let Some(info) = info else { return Ok(false) };
 
-        // The count falls after `CONFIG RESETSTAT`.
-        let before = std::mem::replace(&mut self.evicted_keys, stats.evicted_keys());
-        match self.evicted_keys.saturating_sub(before) {
-            0 => Ok(true),
-            keys => Err(RedisError::Failed(evicting(keys))),
+        // Both counts fall after `CONFIG RESETSTAT`.
+        let before = std::mem::replace(&mut self.evicted_keys, info.evicted_keys());
+        if self.evicted_keys > before {
+            return Err(RedisError::Failed(evicting(self.evicted_keys - before)));
         }
+        if info.flushes() != self.server.info.flushes() {
+            return Err(RedisError::Flushed);
+        }
+
+        for stats in self.stats.values() {
+            stats.confirm_destination(requested_ns);
+        }
+        Ok(true)
     }
 
     /// Returns the error of a mirror that has stopped.

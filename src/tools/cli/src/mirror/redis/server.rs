@@ -23,6 +23,8 @@ use crate::limits::{MIRROR_CONNECT_TIMEOUT, MIRROR_REPLY_TIMEOUT};
 const VERSION_MIN: (u32, u32) = (7, 0);
 const REDIS_WITH_FIELD_TTLS: (u32, u32) = (7, 4);
 const VALKEY_WITH_FIELD_TTLS: (u32, u32) = (9, 0);
+/// The commands that discard the keys of a database, or replace them with others.
+const EMPTYING_COMMANDS: [&str; 5] = ["flushall", "flushdb", "swapdb", "replicaof", "slaveof"];
 
 /// Why a request of a mirror to Redis failed.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub(super) enum RedisError {
     Rejected(String),
     /// Another server process is now at the address.
     Restarted,
+    /// Another client has flushed, swapped or replaced a database.
+    Flushed,
     /// The mirror cannot continue.
     Failed(Failure),
 }
@@ -46,6 +50,7 @@ impl fmt::Display for RedisError {
             Self::Source(error) => error.fmt(f),
             Self::Unavailable(reason) | Self::Rejected(reason) => f.write_str(reason),
             Self::Restarted => f.write_str("the server has restarted or failed over"),
+            Self::Flushed => f.write_str("the server was flushed"),
             Self::Failed(failure) => f.write_str(&failure.message()),
         }
     }
@@ -73,7 +78,7 @@ impl From<RedisError> for Failure {
             RedisError::Source(error) => read_failed(error),
             RedisError::Rejected(reply) => refused_by_redis(&reply),
             RedisError::Failed(failure) => failure,
-            RedisError::Unavailable(_) | RedisError::Restarted => {
+            RedisError::Unavailable(_) | RedisError::Restarted | RedisError::Flushed => {
                 Self::unavailable("The Redis cannot be reached", error.to_string())
             }
         }
@@ -86,7 +91,7 @@ impl MirrorError for RedisError {
             Self::Source(error) => error.scope(),
             Self::Unavailable(_) => MirrorErrorScope::Temporary,
             Self::Rejected(_) => MirrorErrorScope::Key,
-            Self::Restarted | Self::Failed(_) => MirrorErrorScope::Mirror,
+            Self::Restarted | Self::Flushed | Self::Failed(_) => MirrorErrorScope::Mirror,
         }
     }
 }
@@ -153,6 +158,15 @@ impl ServerInfo {
         self.field("evicted_keys").and_then(|keys| keys.parse().ok()).unwrap_or(0)
     }
 
+    /// Returns how often the server has executed a command that discards a database.
+    pub(super) fn flushes(&self) -> u64 {
+        let calls = |command: &str| {
+            let statistics = self.field(&format!("cmdstat_{command}"))?;
+            statistics.split(',').find_map(|field| field.strip_prefix("calls="))?.parse::<u64>().ok()
+        };
+        EMPTYING_COMMANDS.into_iter().filter_map(calls).sum()
+    }
+
     pub(super) fn has_field_ttls(&self) -> bool {
         match self.version("valkey_version") {
             Some(version) => version >= VALKEY_WITH_FIELD_TTLS,
@@ -215,7 +229,7 @@ impl RedisServer {
 
     /// Returns the server's current counters.
     pub(super) async fn stats(&self) -> Result<ServerInfo, RedisError> {
-        let reply = self.read(0, &[b"INFO", b"stats"]).await?;
+        let reply = self.read(0, &[b"INFO", b"stats", b"commandstats"]).await?;
         Ok(ServerInfo::parse(reply.text().unwrap_or_default()))
     }
 
@@ -315,7 +329,7 @@ async fn open(address: &RedisAddress) -> Result<OpenConnection, RedisError> {
     let timed_out =
         |_| RedisError::Unavailable(format!("{address}: no connection within {MIRROR_CONNECT_TIMEOUT:?}"));
     let mut connection = timeout(MIRROR_CONNECT_TIMEOUT, address.connect()).await.map_err(timed_out)??;
-    let mut pipeline = Pipeline::of(&[b"INFO"]);
+    let mut pipeline = Pipeline::of(&[b"INFO", b"all"]);
     pipeline.push(&[b"CLIENT", b"ID"]);
     let mut replies = exchange(&mut connection, &pipeline).await?;
     let client_id = if let Some(RedisReply::Number(id)) = replies.pop() { Some(id) } else { None };
