@@ -2,6 +2,9 @@
 
 import base64
 
+import pytest
+
+from console.conftest import Console
 from console.test_keys import HOSTILE, scan
 
 # The first cell of each row in the editor, such as a field's name or an entry's ID.
@@ -170,3 +173,50 @@ def test_new_collection_in_another_database(console):
     )
     assert redis(console, "EXISTS", "made") == 0
     assert console.nodes[0].request("DELETE", "/v1/kv/3/made")[1]["deleted"]
+
+
+# For each type: the command that creates the key, the first cell of its element, and the element's name.
+COLLECTIONS = {
+    "hash": (["HSET", "old", "v"], "old", "field"),
+    "list": (["RPUSH", "old"], "0", "element"),
+    "set": (["SADD", "old"], "old", "member"),
+    "zset": (["ZADD", 1, "old"], "old", "member"),
+    "stream": (["XADD", "1-0", "old", "v"], "1-0", "entry"),
+}
+# Deletes the key just before the page sends its next write, and so after every check that is a separate request.
+DELETE_BEFORE_WRITE = """(() => {
+  const send = window.fetch;
+  window.fetch = async (url, options) => {
+    if (/"(EVAL|RPUSHX?|XADD|XDEL)"/.test(options?.body)) await send('/v1/kv/default/gone', { method: 'DELETE' });
+    return send(url, options);
+  };
+})()"""
+
+
+@pytest.mark.parametrize("fate", ["expired", "recreated", "deleted at the last moment"])
+@pytest.mark.parametrize("kind", COLLECTIONS)
+def test_edits_of_a_key_that_is_gone_are_refused(console: Console, kind: str, fate: str) -> None:
+    (command, *arguments), cell, unit = COLLECTIONS[kind]
+    edits = [([f"Add {unit}…"], "Add"), ([cell, "Remove…"], f"Remove the {unit}")]
+    if kind in ("hash", "list", "zset"):
+        edits.append(([cell], "Save"))
+
+    for openers, button in edits:
+        redis(console, command, "gone", *arguments)
+        page, user = open_key(console, "gone")
+        for opener in openers:
+            user.click(opener)
+
+        if fate == "deleted at the last moment":
+            page.run(DELETE_BEFORE_WRITE)
+        else:
+            redis(console, "PEXPIREAT", "gone", 1)
+        if fate == "recreated":
+            redis(console, command, "gone", *arguments)
+        before = redis(console, "DUMP", "gone") if fate == "recreated" else None
+
+        user.click(button)
+        refusal = "replaced this key" if fate == "recreated" else "has expired"
+        page.wait(f"[...document.querySelectorAll('dialog')].slice(1).at(-1)?.innerText.includes('{refusal}')", refusal)
+        assert redis(console, "DUMP", "gone") == before, button
+        redis(console, "DEL", "gone")

@@ -9,7 +9,8 @@ import { attempt, buttons, form, open } from './dialog.js';
 import { el, field, setText } from './dom.js';
 import { valueField } from './fields.js';
 import { problemBox } from './problem.js';
-import { database, executeIf, readAll, result } from './redis.js';
+import { changeExisting, database, readAll, result } from './redis.js';
+import { reread } from './shown_key.js';
 import { table, textView } from './table.js';
 import { keyBytes, printable, rawPath } from './value.js';
 
@@ -40,7 +41,7 @@ function input(label, cell, isFixed = false) {
   return { ...value, read: () => value.read().bytes };
 }
 
-/** The inputs for a new element. `read()` returns the argument of the type's `add`. */
+/** The inputs for a new element. `read()` returns the argument of the type's `create` or `add`. */
 export function elementInputs(type) {
   const [inputs, list] = [[], el('div')];
   const append = () => {
@@ -129,9 +130,13 @@ export function collectionEditor(entry, changed) {
   // The positions of the latest request, which may not have been answered yet.
   let [requested, db] = [positions, null];
   const ownDatabase = async () => db ??= await database(entry.namespace);
-  // What the dialogs need: `write` sends a conditional write to this key, and `done` reloads the page of
+  // What the dialogs need: `write` changes this key unless it has been replaced, and `done` reloads the page of
   // elements.
-  const target = { write: async (change) => executeIf(await ownDatabase(), key, change), done: () => {
+  const write = async (change) => {
+    await reread(entry);
+    await changeExisting(await ownDatabase(), key, change);
+  };
+  const target = { write, done: () => {
     show(positions);
     changed();
   } };

@@ -1,17 +1,18 @@
 // How each type of collection is paged and edited. No command here reads a whole collection.
 //
 // `page(key, position)` is the command for a page, and `parse(result, position)` returns its `rows` and the
-// `next` position, or null. A row has one cell for each of `columns`. `add`, `edit` and `remove` return
-// writes for `executeIf`, which inserts the key. They are conditional, so that they fail if another client
-// has changed the element, except for appends and for the removal of a stream entry. Only the last column
+// `next` position, or null. A row has one cell for each of `columns`. `create` returns the command for the
+// first element of a new key. `add`, `edit` and `remove` return writes for `changeExisting`. Commands omit the
+// key. No write creates the key, or changes an element that another client has changed. Only the last column
 // can be edited.
 
-import { replyBytes } from './redis.js';
+import { GONE, replyBytes } from './redis.js';
 
 /** Elements in a page. For hashes and sets this is a hint to the server. */
 export const PAGE_ELEMENTS = 50;
 
 const CHANGED = 'Another client has changed or removed this element. Reload to see the current contents.';
+const ENTRY_GONE = 'The entry or its key has been deleted, or has expired.';
 const EXISTS = 'This element exists already.';
 
 function pairs(items) {
@@ -36,8 +37,8 @@ function removeAt([index, value]) {
   return unchanged(['LINDEX', index], value, ['LSET', index, marker], ['LREM', 1, marker]);
 }
 
-// `unit` names an element in the singular and the plural, `inputs` labels the inputs of `add`, and `first`
-// is the position of the first page. A type can either be filtered by a pattern (`canMatch`), or has an
+// `unit` names an element in the singular and the plural, `inputs` labels the inputs of `create` and `add`, and
+// `first` is the position of the first page. A type can either be filtered by a pattern (`canMatch`), or has an
 // input for the position, labelled `start`. With `hasManyFields`, the inputs can be repeated.
 export const TYPES = {
   hash: {
@@ -45,6 +46,7 @@ export const TYPES = {
     canMatch: true,
     page: (key, cursor, pattern) => ['HSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
     parse: (result) => scanned(result, pairs),
+    create: ([name, value]) => ['HSET', name, value],
     add: ([name, value]) => absent(['HEXISTS', name], ['HSET', name, value]),
     edit: ([name, old], value) => unchanged(['HGET', name], old, ['HSETEX', 'KEEPTTL', 'FIELDS', 1, name, value]),
     remove: ([name, old]) => unchanged(['HGET', name], old, ['HDEL', name]),
@@ -54,7 +56,8 @@ export const TYPES = {
     start: 'Start at index',
     page: (key, index) => ['LRANGE', key, index, Number(index) + PAGE_ELEMENTS],
     parse: (items, index) => ranged(items.map((item, at) => [String(Number(index) + at), replyBytes(item)]), () => Number(index) + PAGE_ELEMENTS),
-    add: ([value]) => ({ commands: [['RPUSH', value]] }),
+    create: ([value]) => ['RPUSH', value],
+    add: ([value]) => ({ commands: [['RPUSHX', value]], conflict: GONE }),
     edit: ([index, old], value) => unchanged(['LINDEX', index], old, ['LSET', index, value]),
     remove: removeAt,
   },
@@ -63,6 +66,7 @@ export const TYPES = {
     canMatch: true,
     page: (key, cursor, pattern) => ['SSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
     parse: (result) => scanned(result, (members) => members.map((member) => [member])),
+    create: ([member]) => ['SADD', member],
     add: ([member]) => absent(['SISMEMBER', member], ['SADD', member]),
     remove: ([member]) => unchanged(['SISMEMBER', member], 1, ['SREM', member]),
   },
@@ -71,6 +75,7 @@ export const TYPES = {
     start: 'Start at rank',
     page: (key, rank) => ['ZRANGE', key, rank, Number(rank) + PAGE_ELEMENTS, 'WITHSCORES'],
     parse: (items, rank) => ranged(pairs(items).map(([member, score]) => [replyBytes(member), score]), () => Number(rank) + PAGE_ELEMENTS),
+    create: ([member, score]) => ['ZADD', score, member],
     add: ([member, score]) => ({ ...absent(['ZSCORE', member], ['ZADD', score, member]), expected: null }),
     edit: ([member, old], score) => unchanged(['ZSCORE', member], old, ['ZADD', score, member]),
     remove: ([member, old]) => unchanged(['ZSCORE', member], old, ['ZREM', member]),
@@ -80,8 +85,9 @@ export const TYPES = {
     start: 'Start at ID', hasManyFields: true,
     page: (key, id) => ['XREVRANGE', key, id, '-', 'COUNT', PAGE_ELEMENTS + 1],
     parse: (entries) => ranged(entries.map(([id, fields]) => [id, pairs(fields.map(replyBytes))]), () => entries.at(-1)[0]),
-    add: (fields) => ({ commands: [['XADD', '*', ...fields]] }),
-    remove: ([id]) => ({ commands: [['XDEL', id]] }),
+    create: (fields) => ['XADD', '*', ...fields],
+    add: (fields) => ({ commands: [['XADD', 'NOMKSTREAM', '*', ...fields]], conflict: GONE }),
+    remove: ([id]) => ({ commands: [['XDEL', id]], conflict: ENTRY_GONE }),
   },
 };
 

@@ -67,8 +67,8 @@ export function newEntry(namespace, prefix, changed) {
   const send = async () => {
     const [name, ttlMs] = [keyBytes({ key: required(key) }), expiry.read()];
     if (element === null) return createString(rawPath(namespace, name), value.read(), ttlMs);
-    const commands = [...TYPES[type.value].add(element.read()).commands, ...(ttlMs === null ? [] : [['PEXPIRE', ttlMs]])];
-    return executeIf(await database(namespace), name, { check: ['EXISTS'], expected: 0, commands, conflict: 'This key exists already.' });
+    const commands = [TYPES[type.value].create(element.read()), ...(ttlMs === null ? [] : [['PEXPIRE', ttlMs]])];
+    return executeIf(await database(namespace), name, [{ check: ['EXISTS'], expected: 0, conflict: 'This key exists already.' }], commands);
   };
   const submit = attempt(feedback, save, send, () => {
     dialog.close();

@@ -3,6 +3,12 @@
 import { conflict, get, namespaceSegment, Problem, sendJson } from './api.js';
 import { decodeBase64, encodeBase64, utf8 } from './value.js';
 
+/** @typedef {(string | number | Uint8Array)[]} Command The name and the arguments of a command, without its key. */
+/** @typedef {{ check: Command, expected: unknown, conflict: string }} Condition The reply that `check` must have. */
+
+/** Why a write to a key that no longer exists is refused. */
+export const GONE = 'The key has been deleted, or has expired.';
+
 function encode(argument) {
   return argument instanceof Uint8Array ? utf8(argument) ?? { value_b64: encodeBase64(argument) } : String(argument);
 }
@@ -64,17 +70,40 @@ export async function execute(db, command) {
 }
 
 /**
- * Atomically executes `commands` on a key if the command `check` replies `expected`, and otherwise throws `conflict`.
- * Without `check` there is one command. Commands omit the key. All data is passed as arguments, never as script text.
+ * Atomically executes `commands` on a key if all conditions hold, and otherwise throws the `conflict` of the first that
+ * does not. All data is passed as arguments, never as script text.
+ * @param {number} db
+ * @param {Uint8Array} key
+ * @param {Condition[]} conditions
+ * @param {Command[]} commands
+ * @returns {Promise<void>}
  */
-export async function executeIf(db, key, { check, expected, commands, conflict: detail }) {
-  if (!check) return execute(db, [commands[0][0], key, ...commands[0].slice(1)]);
+export async function executeIf(db, key, conditions, commands) {
   const values = [];
   const argument = (value) => `ARGV[${values.push(value)}]`;
   const call = ([name, ...rest]) => `redis.call(${[argument(name), 'KEYS[1]', ...rest.map(argument)].join(', ')})`;
-  // An `expected` of null stands for a nil reply, which Lua sees as false.
-  const differs = expected === null ? 'found' : `not found or tostring(found) ~= ${argument(expected)}`;
-  const script = `local found = ${call(check)} if ${differs} then return 0 end ${commands.map(call).join(' ')} return 1`;
-  if (await execute(db, ['EVAL', script, 1, key, ...values]) === 1) return;
-  throw conflict(detail);
+
+  const tests = conditions.map(({ check, expected }, at) => {
+    // An `expected` of null stands for a nil reply, which Lua sees as false.
+    const differs = expected === null ? 'found' : `not found or tostring(found) ~= ${argument(expected)}`;
+    return `local found = ${call(check)} if ${differs} then return ${at} end`;
+  });
+
+  const failed = await execute(db, ['EVAL', [...tests, ...commands.map(call)].join(' '), 1, key, ...values]);
+  if (failed !== null) throw conflict(conditions[failed].conflict);
+}
+
+/**
+ * Changes a collection, but never creates it, because it would lack the TTL with which it has expired. A change without
+ * a `check` is one command, which replies 0 or nil if it finds nothing to change, and needs no permission for scripts.
+ * @param {number} db
+ * @param {Uint8Array} key
+ * @param {{ check?: Command, expected?: unknown, conflict: string, commands: Command[] }} change
+ * @returns {Promise<void>}
+ */
+export async function changeExisting(db, key, { commands, ...condition }) {
+  if (condition.check) return executeIf(db, key, [{ check: ['EXISTS'], expected: 1, conflict: GONE }, condition], commands);
+
+  const [[name, ...rest]] = commands;
+  if (!await execute(db, [name, key, ...rest])) throw conflict(condition.conflict);
 }

@@ -4,6 +4,7 @@
 
 import { call, conflict, invalid, Problem, readBytes, sendJson } from './api.js';
 import { describe } from './key_details.js';
+import { GONE } from './redis.js';
 import { encodeBase64, keyBytes, lockOf, rawPath } from './value.js';
 
 /** Attempts at a write, each of which fails if the key changes between the check and the write. */
@@ -35,7 +36,7 @@ export async function readKey(namespace, row) {
 /** Returns the current state of a key that `readKey` returned. Throws a conflict if it is gone, or no longer the same. */
 export async function reread(shown) {
   const found = await describeOne(shown.namespace, shown);
-  if (found === null) throw conflict('The key has been deleted, or has expired.');
+  if (found === null) throw conflict(GONE);
 
   const replaced = () => conflict(`Another client has replaced this key, which now has: ${found.preview ?? `a ${found.type}`}. Reload to see it.`);
   if (found.type !== shown.type || found.createdMs !== shown.createdMs) throw replaced();
