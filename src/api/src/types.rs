@@ -1021,11 +1021,11 @@ pub enum ContentTypeError {
 }
 
 /// Returns the content type for a value sent with this `Content-Type`. The value's bytes are stored
-/// unchanged.
+/// unchanged. A value that is not the UTF-8 text or JSON that its `charset` promises keeps its media type.
 ///
 /// # Errors
 /// [`ContentTypeError::Type`] if the media type is malformed or too long, and [`ContentTypeError::Json`] if
-/// it is `application/json` but the value is not JSON.
+/// it is `application/json`, without parameters, but the value is not JSON.
 pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content, ContentTypeError> {
     let Some(content_type) = content_type else { return Ok(Content::Octets) };
     let media_type = std::str::from_utf8(content_type).map_err(|_| ContentTypeError::Type)?.trim();
@@ -1033,6 +1033,7 @@ pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content,
         // The form type is what `curl -d` sends by default, so it says nothing about the value.
         "application/octet-stream" | "application/x-www-form-urlencoded" => Ok(Content::Octets),
         "application/json" => json_content(bytes),
+        other if is_utf8_json(other) => json_content(bytes).or_else(|_| media_content(media_type)),
         "text/plain" | "text/plain;charset=utf-8" if std::str::from_utf8(bytes).is_ok() => Ok(Content::Text),
         _ => media_content(media_type),
     }
@@ -1041,6 +1042,14 @@ pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content,
 /// Returns a media type in lower case, without blanks and quotes, for comparisons.
 pub fn normalize_media_type(media_type: &str) -> String {
     media_type.chars().filter(|c| !matches!(c, ' ' | '\t' | '"')).collect::<String>().to_ascii_lowercase()
+}
+
+/// Returns whether a normalized media type is JSON whose parameters add nothing, because JSON is always UTF-8
+/// (RFC 8259, section 8.1).
+fn is_utf8_json(media_type: &str) -> bool {
+    let mut parts = media_type.split(';');
+    parts.next() == Some("application/json")
+        && parts.all(|parameter| matches!(parameter, "" | "charset=utf-8" | "charset=utf8"))
 }
 
 fn json_content(bytes: &Bytes) -> Result<Content, ContentTypeError> {

@@ -3,8 +3,8 @@
 //!
 //! - A JSON string, or `text/plain` in UTF-8, is stored as its text (`Text`). The JSON view is a string, and
 //!   the raw view has the type `text/plain; charset=utf-8`.
-//! - Other JSON, or `application/json`, is stored as its JSON text (`Json`). The JSON view is that JSON, and
-//!   the raw view has the type `application/json`.
+//! - Other JSON, or `application/json` in UTF-8, is stored as its JSON text (`Json`). The JSON view is that
+//!   JSON, and the raw view has the type `application/json`.
 //! - A value from `value_b64` or a Redis command, or without a known type, is stored as bytes (`Octets`). The
 //!   JSON view is a string, or `value_b64` if the bytes are not UTF-8. The raw view has the type
 //!   `application/octet-stream`.

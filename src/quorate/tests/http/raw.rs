@@ -1,5 +1,7 @@
 //! The `/v1/raw` endpoint: values as bytes with a content type.
 
+use serde_json::json;
+
 use crate::support::Namespace;
 
 const PATH: &str = "/v1/raw/$ns/r";
@@ -133,4 +135,50 @@ async fn json_responses_end_with_one_newline_but_raw_values_do_not() {
         assert_eq!(response.header("content-length"), response.body.len().to_string(), "{path}");
     }
     assert_eq!(client.get(PATH).await.body, r#"{"a":1}"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_with_the_charset_utf_8_is_stored_as_json() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let text = r#"{"a": 1}"#;
+
+    for media_type in [
+        "application/json; charset=utf-8",
+        "application/json;charset=UTF-8",
+        "Application/JSON ;\tCharset=\"utf-8\"",
+        "application/json; charset=utf8;",
+        "application/json;",
+    ] {
+        let field = json!({"value": text, "content_type": media_type}).to_string();
+        for (path, header, body) in [(PATH, media_type, text), (JSON, "application/json", field.as_str())] {
+            client.send("PUT", path, &[("Content-Type", header)], body.to_owned()).await.json(201);
+            assert_eq!(client.get(JSON).await.json(200)["value"], json!({"a": 1}), "{path} {media_type}");
+
+            let raw = client.get(PATH).await;
+            assert_eq!((&raw.body[..], raw.header("content-type")), (text.as_bytes(), "application/json"));
+            client.delete(PATH).await.json(200);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_type_with_parameters_is_kept_if_json_cannot_stand_for_it() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let utf8 = "application/json; charset=utf-8";
+    let cases: [(&str, &[u8]); 6] = [
+        (utf8, b""),
+        (utf8, b"{"),
+        (utf8, b"[\"\xff\"]"),
+        (utf8, b"\xef\xbb\xbf{}"),
+        ("application/json; charset=iso-8859-1", b"{}"),
+        ("application/json; charset=utf-8; version=2", b"{}"),
+    ];
+    for (media_type, bytes) in cases {
+        client.send("PUT", PATH, &[("Content-Type", media_type)], bytes.to_vec()).await.json(201);
+        let raw = client.get(PATH).await;
+        assert_eq!((&raw.body[..], raw.header("content-type")), (bytes, media_type));
+        client.delete(PATH).await.json(200);
+    }
 }
