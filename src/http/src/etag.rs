@@ -6,6 +6,7 @@ use quorate_state::command::Condition;
 
 use crate::header_map::numbered;
 use crate::problem::bad_request;
+use crate::write_request::version_condition;
 
 /// A version that never matches, because versions start at 1.
 const NO_VERSION: u64 = 0;
@@ -72,7 +73,9 @@ fn match_condition(headers: &HeaderMap) -> Result<Condition> {
     let strong: Vec<_> = tags.iter().filter(|tag| !tag.weak).filter_map(|tag| tag.version).collect();
     match strong[..] {
         [] => Ok(Condition::Version(NO_VERSION)),
-        [version] => Ok(Condition::Version(version)),
+        [version] => {
+            version_condition(version, "If-Match", "If-None-Match: * in a PUT (the clients' if_absent)")
+        }
         _ => Err(bad_request("If-Match must specify a single version")),
     }
 }

@@ -10,7 +10,7 @@ use axum::Router;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::routing::get;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::support::{Cluster, Redis, eventually};
@@ -21,7 +21,11 @@ async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
     let respond = move |Path(key): Path<String>| async move {
-        let status = if key.starts_with("missing") { StatusCode::NOT_FOUND } else { StatusCode::OK };
+        let status = match key.split(',').next() {
+            Some("missing") => StatusCode::NOT_FOUND,
+            Some("failing") => StatusCode::FORBIDDEN,
+            _ => StatusCode::OK,
+        };
         (status, [("cache-control", key)], (counter.fetch_add(1, SeqCst) + 1).to_string())
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -161,4 +165,66 @@ async fn an_uncacheable_value_is_invalidated_for_a_tracking_client() {
     }
     assert_eq!(reply, "\"1\"");
     assert_eq!(redis.call("ping").await, "push [\"invalidate\", [\"no-store\"]]");
+}
+
+/// Sends a batch, and returns the status and the value of each result.
+async fn batch(cluster: &Cluster, query: &str, headers: &[(&str, &str)], operations: Value) -> Value {
+    let body = json!({ "operations": operations }).to_string();
+    let response =
+        cluster.client(0).send("POST", &format!("/v1/batch{query}"), headers, body).await.json(200);
+    let results = response["results"].as_array().unwrap();
+    results.iter().map(|result| json!([result["status"], result["value"]])).collect()
+}
+
+fn read(key: &str) -> Value {
+    json!({"op": "get", "key": key})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_loads_missing_keys() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let keyed = [("Idempotency-Key", "batch")];
+
+    for (key, query, headers) in [("a", "", &[][..]), ("b", "?consistency=local", &[]), ("c", "", &keyed)] {
+        let value = (requests.load(SeqCst) + 1).to_string();
+        let results = batch(&cluster, query, headers, json!([read(key), read(key)])).await;
+        assert_eq!(results, json!([[200, value], [200, value]]), "{key}");
+    }
+
+    let results = batch(&cluster, "", &[], json!([read("a"), read("no-store")])).await;
+    assert_eq!(results, json!([[200, "1"], [200, "4"]]));
+
+    let results = batch(&cluster, "", &[], json!([read("missing"), read("failing"), read("a")])).await;
+    assert_eq!(results, json!([[404, null], [502, null], [200, "1"]]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_loads_keys_that_it_writes_later() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let delete = |key| json!({"op": "delete", "key": key});
+
+    for headers in [&[][..], &[("Idempotency-Key", "batch")]] {
+        for key in ["a", "no-store"] {
+            let value = (requests.load(SeqCst) + 1).to_string();
+            let results = batch(&cluster, "", headers, json!([read(key), delete(key)])).await;
+            assert_eq!(results, json!([[200, value], [200, null]]), "{key} {headers:?}");
+        }
+
+        let results = batch(&cluster, "", headers, json!([read("failing"), delete("failing")])).await;
+        assert_eq!(results, json!([[502, null], [200, null]]), "{headers:?}");
+
+        // A load must not precede an earlier write, whose condition it would make false.
+        let create = json!({"op": "set", "key": "b", "value": "own", "if_absent": true});
+        let results = batch(&cluster, "", headers, json!([create, read("b"), delete("b")])).await;
+        assert_eq!(results, json!([[201, null], [200, "own"], [200, null]]), "{headers:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_that_inspects_the_cache_loads_nothing() {
+    let (cluster, requests) = cluster_with_origin().await;
+    for query in ["?values=false", "?preview=true", "?load=false"] {
+        assert_eq!(batch(&cluster, query, &[], json!([read("a")])).await, json!([[404, null]]), "{query}");
+    }
+    assert_eq!(requests.load(SeqCst), 0);
 }

@@ -60,8 +60,8 @@ fn conditional(mut request: Request<Full<Bytes>>, expect: &Expect) -> Request<Fu
         Expect::Absent => (IF_NONE_MATCH, "*".into()),
         Expect::Present => (IF_MATCH, "*".into()),
         Expect::Version(version) => (IF_MATCH, format!("\"{version}\"")),
-        // HTTP supports neither condition. Version 0 never exists, so the operation fails cleanly.
-        Expect::AbsentSince(_) | Expect::Value(_) => (IF_MATCH, "\"0\"".into()),
+        // HTTP supports neither condition. No key has this version, so the operation fails cleanly.
+        Expect::AbsentSince(_) | Expect::Value(_) => (IF_MATCH, format!("\"{}\"", u64::MAX)),
     };
     if let Ok(value) = HeaderValue::try_from(value) {
         request.headers_mut().insert(name, value);

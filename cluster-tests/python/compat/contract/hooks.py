@@ -71,7 +71,8 @@ def fix_dependent_parameters(case):
         headers.pop("X-Quorate-Fence", None)
     if "X-Quorate-Fence" not in headers:
         drop_if_valid(case, headers, "X-Quorate-Fence-Namespace")
-    if query.get("shared") in ("", "true") and ("Idempotency-Key" in headers or {"values", "preview"} & set(query)):
+    has_read_options = {"values", "preview", "load"} & set(query)
+    if query.get("shared") in ("", "true") and ("Idempotency-Key" in headers or has_read_options):
         del query["shared"]
     if "fill" not in query and case.operation.path.startswith(("/v1/kv/", "/v1/raw/")):
         query.pop("wait", None)

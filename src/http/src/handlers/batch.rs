@@ -30,6 +30,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
+use super::batch_loads;
 use super::batch_runs::{self, KeyUse, Run};
 use super::shared_reads::{self, SharedResult};
 use crate::extract::{DataRequest, RequestBody};
@@ -40,10 +41,10 @@ use crate::middleware::auth::{self, explain_refusal};
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
 use crate::query_string::Query;
 use crate::response::{KeyResponse, NamespacedKey, ResponseMeta, json_text, object_text};
-use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, SHARED, VALUES};
+use crate::route::parameters::{CONSISTENCY, LOAD, MAX_STALENESS, PREVIEW, SHARED, VALUES};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
-use crate::write_request::OperationFields;
+use crate::write_request::{OperationFields, version_condition};
 use crate::{AppState, idempotency, request_body, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
@@ -71,7 +72,20 @@ struct Batch<'a> {
     idempotency: &'a Idempotency,
     /// Whether the operations are [shared reads](super::shared_reads).
     is_shared: bool,
+    /// Whether the reads [load](super::batch_loads) missing keys, where their namespace has a loader.
+    may_load: bool,
     deadline: Instant,
+}
+
+impl Batch<'_> {
+    /// Returns whether a loader may have to fetch the key of one of these operations.
+    fn loads_any(&self, run: &[&BatchOperation]) -> bool {
+        let has_loader = |read: &Read| self.app.node.read_through().has_loader(read.key.namespace());
+        self.may_load
+            && run
+                .iter()
+                .any(|operation| matches!(operation, BatchOperation::Read(_, read) if has_loader(read)))
+    }
 }
 
 /// An operation, and its position in the batch.
@@ -150,7 +164,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
                 "At most 1,000 operations. Each has its own status, and a failure does not affect the others. \
                  With `values=false`, reads return empty values.",
             )
-            .params(&[&CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW, &SHARED])
+            .params(&[&CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW, &LOAD, &SHARED])
             .json_body("BatchBody", example)
             .json_response(200, "One result for each operation", &[], "BatchResults"),
     ]
@@ -166,14 +180,19 @@ async fn batch(
 
     // An invalid query fails the whole request, instead of each read.
     query.freshness()?;
-    query.flag("values")?;
-    query.flag("preview")?;
+    let is_on_by_default = |name| query.flag(name).map(|is_on| is_on || query.get(name).is_none());
+    let (has_values, loads) = (is_on_by_default("values")?, is_on_by_default("load")?);
+    let is_preview = query.flag("preview")?;
     let is_shared = query.flag("shared")?;
-    if is_shared && (idempotency.key.is_some() || query.get("values").or(query.get("preview")).is_some()) {
-        return Err(
-            bad_request("shared reads take no Idempotency-Key, and neither `values` nor `preview`").into()
-        );
+    let has_read_options = ["values", "preview", "load"].iter().any(|name| query.get(name).is_some());
+    if is_shared && (idempotency.key.is_some() || has_read_options) {
+        let detail = "shared reads take no Idempotency-Key, and none of `values`, `preview` and `load`";
+        return Err(bad_request(detail).into());
     }
+
+    // A read without the whole value inspects the cache, like `EXISTS`. A batch that is refused only gets
+    // stored results.
+    let may_load = loads && has_values && !is_preview && !is_shared && idempotency.refusal.is_none();
 
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let operations = operations_of(&text)?;
@@ -181,8 +200,15 @@ async fn batch(
         auth::charge_keys(&app.node, &caller, operations.len());
     }
 
-    let batch =
-        Batch { app: &app, caller: &caller, query: &query, idempotency: &idempotency, is_shared, deadline };
+    let batch = Batch {
+        app: &app,
+        caller: &caller,
+        query: &query,
+        idempotency: &idempotency,
+        is_shared,
+        may_load,
+        deadline,
+    };
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
     let mut pending: Vec<usize> = (0..operations.len()).collect();
@@ -386,7 +412,11 @@ pub(crate) fn resolve_key_fields(
 fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
     match (fields.if_version, fields.if_absent) {
         (None, None | Some(false)) => Ok(Condition::None),
-        (Some(version), None | Some(false)) => Ok(Condition::Version(version)),
+        (Some(version), None | Some(false)) => {
+            let for_absence =
+                r#""if_absent":true in a set, or "present":false in a transaction's comparison"#;
+            version_condition(version, "if_version", for_absence)
+        }
         (None, Some(true)) => Ok(Condition::Absent),
         (Some(_), Some(true)) => Err(bad_request("if_version and if_absent are mutually exclusive")),
     }
@@ -442,7 +472,7 @@ async fn run_in_order(
         }
     }
 
-    for Run { is_logged, positions } in runs_of(batch.app, &valid) {
+    for Run { is_logged, positions } in runs_of(batch, &valid) {
         let (placed, run): (Vec<&Placed>, Vec<&BatchOperation>) =
             positions.iter().map(|&at| valid[at]).unzip();
         let mut own = Vec::with_capacity(run.len());
@@ -458,7 +488,7 @@ async fn run_in_order(
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-fn runs_of(app: &AppState, valid: &[(&Placed, &BatchOperation)]) -> Vec<Run> {
+fn runs_of(batch: Batch<'_>, valid: &[(&Placed, &BatchOperation)]) -> Vec<Run> {
     let Some((first, _)) = valid.first() else { return Vec::new() };
     if valid.iter().all(|(placed, _)| placed.kind() == first.kind()) {
         return vec![Run { is_logged: first.kind() != RunKind::Read, positions: (0..valid.len()).collect() }];
@@ -471,12 +501,13 @@ fn runs_of(app: &AppState, valid: &[(&Placed, &BatchOperation)]) -> Vec<Run> {
             BatchOperation::Write(_, command) => KeyUse::Write(command),
             // After a logged read, a `local` one could return an older value.
             BatchOperation::Read(_, read) if read.consistency == Consistency::Local => KeyUse::Read,
+            BatchOperation::Read(..) if batch.loads_any(&[*operation]) => KeyUse::Read,
             BatchOperation::Read(..) => KeyUse::LoggableRead,
         };
         uses.push((&operation.target().key, key_use));
     }
 
-    let node = &app.node;
+    let node = &batch.app.node;
     batch_runs::divide(&uses, |key| {
         let has_replica = node.group_of(key).is_ok_and(|group| node.storage().has_replica(group));
         has_replica.then(|| node.estimate_read_bytes(key, &ValuePart::Full))
@@ -491,12 +522,18 @@ async fn execute_stored(
     run: &[&BatchOperation],
     results: &mut Vec<ItemResult>,
 ) {
+    let mut loads = BTreeMap::new();
+    if batch.loads_any(run) {
+        loads = batch_loads::load_stored(&batch.app.node, run, batch.deadline).await;
+    }
+
     let requests = placed.iter().filter_map(|placed| Some(placed.request.as_ref()?.1.clone()));
     let written = keyed.write(run.iter().map(|operation| operation.command()).zip(requests).collect());
 
     let mut budget = YieldBudget::start();
-    for (operation, written) in run.iter().zip(written.await) {
+    for (index, (operation, written)) in run.iter().zip(written.await).enumerate() {
         results.push(written.and_then(|written| {
+            let written = batch_loads::complete_stored(written, loads.remove(&index))?;
             let stored = written.is_stored;
             logged_item(batch.app, operation, written, Some(stored))
         }));
@@ -538,6 +575,9 @@ async fn execute_reads(
     let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
     let node = &batch.app.node;
     let found: Vec<SharedResult> = match keyed {
+        _ if batch.loads_any(run) => {
+            batch_loads::read(node, keyed, reads, batch.deadline).await.into_iter().map(Ok).collect()
+        }
         Some(keyed) => keyed.read(reads).await.into_iter().map(Ok).collect(),
         None if batch.is_shared => shared_reads::read(node, reads, batch.deadline).await,
         None => node.read_many(reads, batch.deadline).await.into_iter().map(Ok).collect(),

@@ -2,6 +2,7 @@
 
 mod backup;
 mod batch;
+mod batch_loads;
 mod batch_runs;
 mod cluster;
 mod fills;

@@ -28,7 +28,7 @@ use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::{FENCE, FENCE_NAMESPACE};
 use crate::route::{HttpRoute, RouteAccess};
-use crate::write_request::non_null;
+use crate::write_request::{non_null, version_condition};
 use crate::{AppState, fence, idempotency, request_body, response};
 
 /// The request body of an HTTP transaction.
@@ -169,7 +169,7 @@ fn operations(
 impl Comparison {
     fn condition(&self, app: &AppState) -> Result<(NamespacedKey, Condition)> {
         let condition = match (self.version, self.present) {
-            (Some(version), None) => Condition::Version(version),
+            (Some(version), None) => version_condition(version, "a comparison", r#""present":false"#)?,
             (None, Some(true)) => Condition::Present,
             (None, Some(false)) => Condition::Absent,
             _ => {

@@ -108,6 +108,8 @@ pub(crate) const CURSOR: Parameter = query(
     Pattern("^AQA[A-Za-z0-9_-]{7}[AEIMQUYcgkosw048]$", "AQAAAAAAAAE"),
 );
 pub(crate) const VALUES: Parameter = query("values", "`false`: keys only (default true)", FLAG);
+pub(crate) const LOAD: Parameter =
+    query("load", "`false`: reads do not use the namespace's loader (default true)", FLAG);
 pub(crate) const SHARED: Parameter = query(
     "shared",
     "`true`: each operation is a `get` that stands for a `GET`, and is charged as one. A result with the status \
@@ -221,7 +223,7 @@ pub(crate) const ROUTE: Parameter = header(
 pub(crate) const IF_MATCH: Parameter = header(
     "If-Match",
     "`*`, or the ETag that the entry must have. Cannot be combined with If-None-Match",
-    Pattern(r#"^(\*|"[0-9]{1,19}")$"#, "*"),
+    Pattern(r#"^(\*|"[1-9][0-9]{0,18}")$"#, "*"),
 );
 pub(crate) const IF_ABSENT: Parameter =
     header("If-None-Match", "`*`: create only. Cannot be combined with If-Match", Pattern(r"^\*$", "*"));

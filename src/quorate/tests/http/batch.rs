@@ -47,7 +47,7 @@ async fn batch_supports_conditions_and_binary_keys() {
     let version = &first[0]["version"];
     let operations = json!([
         {"op": "set", "key_b64": "/w==", "value": 2, "if_absent": true},
-        {"op": "set", "key_b64": "/w==", "value": 2, "if_version": 0},
+        {"op": "set", "key_b64": "/w==", "value": 2, "if_version": u64::MAX},
         {"op": "set", "key_b64": "/w==", "value": 2, "if_version": version},
         {"op": "delete", "key_b64": "/w==", "if_version": version},
     ]);

@@ -43,7 +43,7 @@ async fn patch_and_delete_with_if_match_require_that_version() {
     let namespace = Namespace::new().await;
     let client = &namespace.client;
     let tag = client.put(PATH, r#"{"value":1}"#).await.header("etag").to_owned();
-    let wrong = [("If-Match", "\"0\"")];
+    let wrong = [("If-Match", "\"9223372036854775807\"")];
     client.send("PATCH", PATH, &wrong, r#"{"op":"incr"}"#).await.not_applied(412, "version-mismatch");
     client.send("DELETE", PATH, &wrong, "").await.not_applied(412, "version-mismatch");
     let next = client.send("PATCH", PATH, &[("If-Match", tag.as_str())], r#"{"op":"incr"}"#).await;
@@ -132,7 +132,7 @@ async fn refusal_of_a_rewritten_etag_says_so() {
         (format!(r#"W/"{version}""#), true),
         (format!(r#""{version}-gzip""#), true),
         (format!(r#"W/"{version}-br", "{version}-zstd""#), true),
-        (r#""0""#.to_owned(), false),
+        (r#""999999999999""#.to_owned(), false),
         (format!(r#"W/"{version}", "999999999999""#), false),
     ];
 
@@ -146,4 +146,51 @@ async fn refusal_of_a_rewritten_etag_says_so() {
             assert_eq!(problem["current_version"], version);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_0_is_refused_with_the_condition_for_absence() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let path = "/v1/kv/default/c";
+    let assert_names = |problem: &serde_json::Value, condition: &str| {
+        assert_eq!(problem["status"], 400, "{problem}");
+        assert!(problem["detail"].as_str().unwrap().contains(condition), "{problem}");
+    };
+
+    for (method, path, body) in [
+        ("PUT", path, r#"{"value":1}"#),
+        ("PUT", "/v1/raw/default/c", "x"),
+        ("PATCH", path, r#"{"op":"persist"}"#),
+        ("DELETE", path, ""),
+    ] {
+        let refused = client.send(method, path, &[("If-Match", "\"0\"")], body).await;
+        assert_names(&refused.not_applied(400, "bad-request"), "If-None-Match: *");
+
+        let weak = client.send(method, path, &[("If-Match", "W/\"0\"")], body).await;
+        weak.not_applied(412, "version-mismatch");
+    }
+
+    let set = json!({"op": "set", "key": "c", "value": 1, "if_version": 0});
+    let batch = client.post("/v1/batch", &json!({"operations": [set]}).to_string()).await;
+    assert_names(&batch.json(200)["results"][0], r#""if_absent":true"#);
+
+    for (txn, condition) in [
+        (json!({"then": [set]}), r#""if_absent":true"#),
+        (json!({"compare": [{"key": "c", "version": 0}]}), r#""present":false"#),
+    ] {
+        let refused = client.post("/v1/txn", &txn.to_string()).await;
+        assert_names(&refused.not_applied(400, "bad-request"), condition);
+    }
+
+    for command in [&["set", "c", "1"][..], &["del", "c"]] {
+        let endpoint = format!("--endpoint=http://{}", cluster.servers[0].http);
+        let mut cli = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let output = cli.arg(endpoint).args(command).arg("--if-version=0").output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("--if-absent"), "{output:?}");
+    }
+
+    client.get(path).await.problem(404, "miss");
+    cluster.stop().await;
 }

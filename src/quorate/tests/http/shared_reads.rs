@@ -35,7 +35,7 @@ async fn large_value_and_miss_of_a_loader_are_sent_alone() {
     eventually("the loader is active", has_loader).await;
 
     assert_eq!(statuses(client, SHARED, keys.clone()).await, json!([200, 303, 303]));
-    assert_eq!(statuses(client, "/v1/batch", keys).await, json!([200, 200, 404]));
+    assert_eq!(statuses(client, "/v1/batch?load=false", keys).await, json!([200, 200, 404]));
     cluster.stop().await;
 }
 

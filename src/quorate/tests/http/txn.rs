@@ -69,7 +69,7 @@ async fn branch_with_several_writes_applies_all_or_none() {
             (json!({"op": "incr", "key": key, "by": 30}), 422, "not-a-number"),
             (json!({"op": "incr", "key": format!("{{{key}}}none")}), 404, "miss"),
             (json!({"op": "set", "key": key, "value": 30, "if_absent": true}), 412, "version-mismatch"),
-            (json!({"op": "delete", "key": key, "if_version": 0}), 412, "version-mismatch"),
+            (json!({"op": "delete", "key": key, "if_version": u64::MAX}), 412, "version-mismatch"),
         ] {
             for (list, present) in [("then", true), ("else", false)] {
                 let body = json!({"compare": [{"key": "a", "present": present}], list: [debit, credit]});
@@ -233,8 +233,12 @@ async fn fence_guards_both_branches() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let fence = acquire(client).await;
+
+    // The key is written twice, so that the version before its own is not 0.
+    client.put("/v1/kv/default/a", r#"{"value":0}"#).await.json(201);
     let version =
-        client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201)["version"].as_u64().unwrap();
+        client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(200)["version"].as_u64().unwrap();
+
     let set = |value: bool| json!([{"op": "set", "key": "b", "value": value}]);
     for (comparison, expected) in [
         (json!({"key": "a", "version": version}), true),
@@ -242,7 +246,7 @@ async fn fence_guards_both_branches() {
         (json!({"key": "a", "version": version + 1}), false),
         (json!({"key": "a", "present": true}), true),
         (json!({"key": "a", "present": false}), false),
-        (json!({"key": "none", "version": 0}), false),
+        (json!({"key": "none", "version": version}), false),
         (json!({"key": "none", "present": false}), true),
         (json!({"key": "none", "present": true}), false),
     ] {

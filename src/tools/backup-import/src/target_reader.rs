@@ -133,8 +133,8 @@ impl ImportTarget {
         TargetScan { target: self.clone(), namespace: namespace.to_owned(), cursor: None, is_finished: false }
     }
 
-    /// Reads keys, in the JSON form of the HTTP API. It uses a batch, which does not invoke the
-    /// namespace's loader. If `values` is false, the entries are returned with empty values.
+    /// Reads keys, in the JSON form of the HTTP API. It does not invoke the namespace's
+    /// loader. If `values` is false, the entries are returned with empty values.
     pub(crate) async fn entries(
         &self,
         namespace: &str,
@@ -146,14 +146,14 @@ impl ImportTarget {
             results: Vec<Value>,
         }
 
+        let path = if values { "/v1/batch?load=false" } else { "/v1/batch?values=false" };
         let mut entries = Vec::with_capacity(keys.len());
         while entries.len() < keys.len() {
             let before = entries.len();
             let get = |key: &Bytes| json!({ "op": "get", "ns": namespace, "key_b64": BASE64.encode(key) });
             let body = json!({ "operations": keys[before..].iter().map(get).collect::<Vec<_>>() });
-            let response: Option<Response> = self
-                .read(ApiRequest::new(Method::POST, format!("/v1/batch?values={values}")).json(&body))
-                .await?;
+            let response: Option<Response> =
+                self.read(ApiRequest::new(Method::POST, path).json(&body)).await?;
 
             for result in response.unwrap_or_default().results {
                 match result["status"].as_u64() {

@@ -111,7 +111,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     ttl: Option<Duration>,
     /// Set the key only if it has this version
-    #[arg(long, value_name = "N", conflicts_with = "if_absent")]
+    #[arg(long, value_name = "N", value_parser = version, conflicts_with = "if_absent")]
     if_version: Option<u64>,
     /// Set the key only if it is absent
     #[arg(long)]
@@ -119,6 +119,16 @@ pub(crate) struct SetArgs {
     /// The value is JSON, not text
     #[arg(long)]
     json: bool,
+}
+
+/// Parses `--if-version`. A node refuses version 0 too, but its error names a header instead of a flag.
+fn version(text: &str) -> Result<u64, String> {
+    match text.parse::<u64>() {
+        Ok(0) => {
+            Err("versions start at 1; to require that the key is absent, use `set --if-absent`".to_owned())
+        }
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -171,7 +181,7 @@ pub(crate) struct DelArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Delete the key only if it has this version
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = version)]
     if_version: Option<u64>,
 }
 

@@ -143,7 +143,7 @@ fn fill_operations() -> Vec<(&'static str, Value)> {
 }
 
 fn key_operations() -> Vec<(&'static str, Value)> {
-    let version = json!({ "if_version": count("The version the key must have") });
+    let version = json!({ "if_version": required_version() });
     let absent = json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
     let set = fields(&[content(), ttl_field(), tags(), version.clone(), absent]);
     let mut set = Edit { pairs: &[ONE_VALUE], ..Edit::new("set", set) }.as_batch_operation();
@@ -177,7 +177,7 @@ fn invalidation() -> Value {
 
 fn comparison() -> Value {
     let compared = json!({
-        "version": count("The version the key must have"),
+        "version": required_version(),
         "present": { "type": "boolean", "description": "Whether the key must exist" },
     });
     closed(&[], fields(&[namespace(), name(), compared]), &[ONE_KEY, ONE_COMPARISON])
@@ -192,4 +192,8 @@ fn txn() -> Value {
     let empty = json!({ "maxItems": 0 });
     txn["not"] = json!({ "properties": { "compare": empty, "then": empty, "else": empty } });
     txn
+}
+
+fn required_version() -> Value {
+    json!({ "type": "integer", "minimum": 1, "description": "The version the key must have" })
 }

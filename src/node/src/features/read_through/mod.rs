@@ -55,25 +55,28 @@ pub enum LoadedKey {
 }
 
 impl LoadedKey {
-    /// If the origin's value was not cached and the read has missed, puts that value into the read's
-    /// result. The entry has version 0 and no time left, so clients do not cache it either.
+    /// If the origin's value was not cached and the read has missed, puts that value into the read's result.
     pub fn complete(&self, found: &mut ReadOk) {
-        if let (Self::Uncached(value, content) | Self::Bypassed(Some((value, content))), None) =
-            (self, &found.entry)
-        {
-            let (value, content, len, now_ms) =
-                (value.clone(), content.clone(), value.len() as u64, found.time_ms);
-            let expiry_time = Some(now_ms);
-            found.entry = Some(Entry {
-                value,
-                len,
-                content,
-                version: 0,
-                expiry_time,
-                created_ms: now_ms,
-                modified_ms: now_ms,
-            });
+        if found.entry.is_none() {
+            found.entry = self.uncached_entry(found.time_ms);
         }
+    }
+
+    /// Returns the origin's value if it was not cached. The entry has version 0 and no time left at `now_ms`,
+    /// so clients do not cache it either.
+    pub fn uncached_entry(&self, now_ms: GroupTime) -> Option<Entry> {
+        let (Self::Uncached(value, content) | Self::Bypassed(Some((value, content)))) = self else {
+            return None;
+        };
+        Some(Entry {
+            value: value.clone(),
+            len: value.len() as u64,
+            content: content.clone(),
+            version: 0,
+            expiry_time: Some(now_ms),
+            created_ms: now_ms,
+            modified_ms: now_ms,
+        })
     }
 
     /// Returns the result that replaces the read of the key, if the cache was bypassed.
