@@ -27,6 +27,7 @@ use quorate_config::limits::NODES_MAX;
 use quorate_config::namespace::KeyspaceEventFlags;
 use quorate_group::Group;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
+use quorate_node::catalog::users::{Credentials, Users};
 use quorate_node::errors::conflict;
 use quorate_node::limits::META_TIMEOUT;
 use quorate_node::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
@@ -56,6 +57,7 @@ use crate::start_progress::{StartPhase, StartProgress};
 pub struct Bootstrap {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
+    users: Arc<Users>,
     /// This node's advertised addresses.
     me: NodeSpec,
     peer_guard: Arc<PeerGuard>,
@@ -83,6 +85,7 @@ impl Bootstrap {
         Self {
             storage: node.storage().clone(),
             metadata: node.metadata_store().clone(),
+            users: node.users().clone(),
             me,
             peer_guard,
             empty_seeds: Mutex::default(),
@@ -448,6 +451,10 @@ impl Bootstrap {
         };
 
         let joined: JoinResponse = serde_json::from_value(joined).context("parsing the join response")?;
+
+        // This comes first, because a node that has entered the cluster never joins again.
+        self.users.inherit_lost_credentials(&joined.lost_credentials).await;
+
         tracing::info!(cluster = joined.cluster_id, seed, "joined a cluster");
         let peers = joined.peers.into_iter().collect();
         self.enter(
@@ -578,7 +585,8 @@ impl Bootstrap {
         self.reconcile_soon.notify_one();
         let cluster_version = metadata.cluster_version.max(self.storage.cluster_version());
         let peers = metadata.nodes.into_iter().map(|(id, record)| (id, record.peer)).collect();
-        json_response(&JoinResponse { cluster_id, peers, cluster_version })
+        let lost_credentials = self.users.lost_credentials().await;
+        json_response(&JoinResponse { cluster_id, peers, cluster_version, lost_credentials })
     }
 
     /// Startup task. A fresh node looks for a cluster. An initial node resends the bootstrap plan, in case
@@ -763,6 +771,10 @@ pub(crate) struct JoinResponse {
     pub(crate) peers: Vec<(NodeId, String)>,
     #[serde(default, skip_serializing_if = "ClusterVersion::is_default")]
     pub(crate) cluster_version: ClusterVersion,
+    /// The credentials that the seed rejects because its configuration has lost them. The new node has no
+    /// earlier configuration from which it could learn that.
+    #[serde(default, skip_serializing_if = "Credentials::is_empty")]
+    pub(crate) lost_credentials: Credentials,
 }
 
 /// The response to a bootstrap message: `None` to accept, or the reason for refusing.

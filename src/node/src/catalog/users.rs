@@ -18,8 +18,8 @@ use anyhow::Context as _;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::limits::TOKEN_SECRET_BYTES;
 use quorate_auth::{
-    Authenticator, AuthenticatorOptions, Credentials, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext,
-    RuleError, UNBOUND_NAMESPACE, User, UserRegistry, acl_file, new_token, root_token,
+    Authenticator, AuthenticatorOptions, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext, RuleError,
+    UNBOUND_NAMESPACE, User, UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_config::{Config, Secret, text_file};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
@@ -35,6 +35,8 @@ use crate::errors::{conflict, invalid_value, nothing_written};
 use crate::limits::{
     META_CONFLICTS_MAX, NO_USERS_CONFIRM_INTERVAL, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY,
 };
+
+pub use quorate_auth::Credentials;
 
 /// An empty file in the data directory, which says that the user `default` has been changed. After a
 /// restart the local replica may show an older registry. Without this file, the node would then conclude
@@ -191,8 +193,19 @@ impl Users {
         }
     }
 
+    /// Returns the credentials that this node rejects, although the cluster may store them.
+    pub async fn lost_credentials(&self) -> Credentials {
+        self.credentials.get().await.lost().clone()
+    }
+
+    /// Rejects the [lost credentials](Self::lost_credentials) of another node too, except those that this
+    /// node's configuration has.
+    pub async fn inherit_lost_credentials(&self, lost: &Credentials) {
+        self.credentials.update(|credentials| credentials.remember(lost)).await;
+    }
+
     async fn warn_of_lost_credentials(&self) {
-        let users = self.credentials.get().await.lost().names().collect::<Vec<_>>().join(", ");
+        let users = self.lost_credentials().await.names().collect::<Vec<_>>().join(", ");
         if !users.is_empty() {
             tracing::warn!(
                 users,

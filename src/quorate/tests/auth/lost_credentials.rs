@@ -16,6 +16,10 @@ struct ConfiguredNode {
 
 impl ConfiguredNode {
     async fn start(settings: &str, users: &str) -> Self {
+        Self::start_with(settings, users, &[]).await
+    }
+
+    async fn start_with(settings: &str, users: &str, flags: &[&str]) -> Self {
         let dir = quorate_test_dir::tempdir().unwrap();
         let [config, acl, root] = ["config", "acl", "root"].map(|name| dir.path().join(name));
         for (path, text) in [(&config, settings), (&acl, users), (&root, AuthCluster::root())] {
@@ -25,9 +29,22 @@ impl ConfiguredNode {
 
         let [config, acl, root] = [&config, &acl, &root].map(|path| path.to_str().unwrap());
         let files = ["--config", config, "--acl-file", acl, "--root-token-file", root];
-        let node = Self { process: Process::run(&files), dir };
+        let node = Self { process: Process::run(&[&files, flags].concat()), dir };
         node.process.ready().await;
         node
+    }
+
+    /// Starts the node `id`, which joins through this one. That must have been restarted once.
+    async fn join(&self, id: usize, settings: &str, users: &str) -> Self {
+        let seed = self.peer_address().await;
+        Self::start_with(settings, users, &["--allow-insecure", &format!("--id={id}"), "--seeds", &seed])
+            .await
+    }
+
+    /// Returns the peer address after a restart, which has chosen another port.
+    async fn peer_address(&self) -> String {
+        let line = self.process.wait_for_log("this node's address has changed").await;
+        line["fields"]["address"].as_str().unwrap().to_owned()
     }
 
     fn write_users(&self, users: &str) {
@@ -172,4 +189,29 @@ async fn disabled_user_stays_off_when_its_namespaces_get_other_numbers() {
         let path = format!("/v1/namespaces/{created}");
         Client::new(node.process.http).send("PATCH", &path, &headers, "{}".to_owned()).await.json(200);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
+async fn new_node_rejects_the_credentials_that_its_seed_has_lost() {
+    const AUTH: &str = "auth = true";
+    let mut first = ConfiguredNode::start_with(PASSWORD, APP, &["--allow-insecure"]).await;
+    assert!(first.accepts("default", "old").await);
+    assert_eq!(first.as_root("ACL SETUSER default >online").await, "+OK");
+    first.restart(AUTH, "").await;
+
+    let mut second = first.join(2, AUTH, "").await;
+    for is_restarted in [false, true] {
+        if is_restarted {
+            second.restart(AUTH, "").await;
+        }
+        assert!(second.accepts("default", "online").await);
+        assert!(!second.accepts("default", "old").await);
+        assert!(!second.accepts("app", "secret").await);
+    }
+
+    // The loss outlives the nodes that had the credentials, except where the configuration has them again.
+    let third = second.join(3, AUTH, APP).await;
+    assert!(!third.accepts("default", "old").await);
+    assert!(third.accepts("app", "secret").await);
 }
