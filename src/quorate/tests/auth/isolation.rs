@@ -104,7 +104,7 @@ async fn channel_rules_apply_to_commands_transactions_scripts_and_http() {
         assert_eq!(redis.call(refused).await, NO_CHANNEL, "{refused}");
     }
     let script = "EVAL return(redis.call('publish',ARGV[1],'x')) 0";
-    assert_eq!(redis.call(&format!("{script} news.a")).await, ":0");
+    assert_eq!(redis.call(&format!("{script} news.a")).await, ":2");
     assert!(redis.call(&format!("{script} secret")).await.contains("NOPERM"));
     assert_eq!(
         (redis.call("MULTI").await, redis.call("PUBLISH secret x").await),

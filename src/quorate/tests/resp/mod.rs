@@ -29,6 +29,7 @@ mod many_clients;
 mod message_delivery;
 mod message_order;
 mod mixed_pipelines;
+mod outdated_slot_maps;
 mod pipelined_gets;
 mod pipelines;
 mod quorum_loss;

@@ -10,7 +10,7 @@ const KEYS: usize = 300;
 const COUNT: usize = 10;
 
 /// Parses a `SCAN` reply into the next cursor and the keys.
-fn page(reply: &str) -> (String, Vec<String>) {
+pub(super) fn page(reply: &str) -> (String, Vec<String>) {
     let (cursor, keys) = reply[1..reply.len() - 1].split_once(", ").unwrap();
     let keys = keys.trim_matches(['[', ']']).split(", ").filter(|key| !key.is_empty());
     (cursor.trim_matches('"').to_owned(), keys.map(str::to_owned).collect())

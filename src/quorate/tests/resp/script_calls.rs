@@ -54,6 +54,27 @@ async fn flush_takes_effect_at_its_position_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn publish_in_a_script_counts_the_subscribers() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let mut subscriber = Redis::connect(cluster.servers[0].resp).await;
+    for command in ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news"] {
+        subscriber.call(command).await;
+    }
+
+    for (command, channel, count) in
+        [("PUBLISH", "news", 2), ("SPUBLISH", "news", 1), ("PUBLISH", "other", 0)]
+    {
+        let script = format!("return redis.call('{command}', '{channel}', 'text')");
+        assert_eq!(eval(&mut redis, &script).await, format!(":{count}"), "{script}");
+        for _ in 0..count {
+            assert!(subscriber.read_reply().await.ends_with(r#""news", "text"]"#));
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn scripts_call_server_commands_without_the_noscript_flag() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

@@ -2,8 +2,8 @@
 //! reports the statistics of `OBJECT` and `MEMORY STATS`.
 //!
 //! On the standalone port they cover the whole cluster. On the cluster port, the reads cover the groups that
-//! this node leads, because Redis Cluster clients add up the replies of all primaries. A flush covers all
-//! groups there too, because the client's list of primaries may be outdated.
+//! this node leads, because Redis Cluster clients add up the replies of all primaries. The client's list of
+//! primaries may be [outdated](crate::slot_maps), so a flush covers all groups there too.
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
@@ -21,7 +21,8 @@ use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::limits::RESP_KEYS_BYTES_MAX;
-use crate::session::{ListenerKind, Session};
+use crate::session::Session;
+use crate::slot_maps::Lister;
 
 pub(crate) async fn run(
     node: &ClusterNode,
@@ -29,20 +30,22 @@ pub(crate) async fn run(
     session: &Session,
     keyspace: KeyspaceOp,
 ) -> Value {
-    let scope = scope(session.listener_kind);
+    let lister = Lister::of(session);
     let namespace = context.namespace;
     let consistency = session.consistency;
-    let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
+    let scan = |scope| Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
     let deadline = Instant::now() + node.request_timeout();
+
     let reply = match keyspace {
-        KeyspaceOp::Scan(plan) => page(node, scan, plan, deadline).await,
-        KeyspaceOp::Keys(pattern) => keys(node, scan, &pattern).await,
+        KeyspaceOp::Scan(plan) => page(node, &lister, scan(Scope::All), plan, deadline).await,
+        KeyspaceOp::Keys(pattern) => list(node, &lister, |scope| keys(node, scan(scope), &pattern)).await,
         KeyspaceOp::Size => {
-            let usage = node.count(scope, deadline).await;
+            let usage = list(node, &lister, |scope| node.count(scope, deadline)).await;
             usage.map(|usage| Value::count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
         }
         KeyspaceOp::Random => {
-            node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
+            let key = list(node, &lister, |scope| node.random_key(namespace, scope, deadline)).await;
+            key.map(|key| random_key_reply(key.as_ref()))
         }
         KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
         KeyspaceOp::MemoryStats => Ok(memory_stats(node)),
@@ -77,12 +80,15 @@ pub(crate) fn memory_stats(node: &ClusterNode) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
 }
 
-/// Returns the keys that a read covers.
-pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
-    match listener_kind {
-        ListenerKind::Standalone => Scope::All,
-        ListenerKind::Cluster => Scope::LedHere,
-    }
+/// Executes `read` on the slots that a listing of this client covers.
+async fn list<T, F: Future<Output = Result<T>>>(
+    node: &ClusterNode,
+    lister: &Lister,
+    read: impl FnOnce(Scope) -> F,
+) -> Result<T> {
+    let listing = lister.begin(node, 0)?;
+    let found = read(listing.scope()).await?;
+    listing.finish(node).map(|()| found)
 }
 
 /// Returns the reply to `OBJECT FREQ` or `OBJECT IDLETIME`.
@@ -120,16 +126,24 @@ pub(crate) async fn key_statistic(
     Ok(Value::count(number))
 }
 
-async fn page(node: &ClusterNode, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {
+async fn page(
+    node: &ClusterNode,
+    lister: &Lister,
+    scan: Scan,
+    plan: ScanPlan,
+    deadline: Instant,
+) -> Result<Value> {
     let consistency = scan.consistency;
     let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
-    let page =
-        node.scan_prefix(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, &prefix, deadline).await?;
+    let listing = lister.begin(node, plan.cursor)?;
+    let scan = Scan { scope: listing.scope(), cursor: listing.position, limit: plan.limit, ..scan };
+    let page = node.scan_prefix(scan, &prefix, deadline).await?;
+
     let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
     if let Some(kind) = plan.kind {
         keys = filter_by_type(node, keys, &kind, consistency, deadline).await?;
     }
-    Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
+    Ok(scan_reply(plan.pattern.as_ref(), keys, listing.finish_page(node, page.next)?))
 }
 
 /// Returns a prefix of every key that matches a pattern, by which the groups filter their keys.

@@ -47,6 +47,7 @@ mod scripting;
 mod server;
 mod session;
 mod shares;
+mod slot_maps;
 mod tracking;
 mod transaction;
 mod waiting;
@@ -70,6 +71,7 @@ use quorate_transport::admission::ConnectionAdmission;
 use quorate_transport::limits::CLIENT_GRACE_PERIOD;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
+use slot_maps::SlotMaps;
 use tokio::time::Instant;
 use tracking::Tracker;
 
@@ -102,6 +104,7 @@ struct RespShared {
     cluster_admission: Arc<ConnectionAdmission>,
     /// The slots and their leaders, by which the cluster port redirects clients.
     routes: TopologyCache,
+    slot_maps: Arc<SlotMaps>,
     scripts: Arc<ScriptScheduler>,
     /// Limits how many reads of large collections each user has in progress.
     heavy_reads: shares::PermitShares<String>,
@@ -144,6 +147,7 @@ impl Resp {
             standalone: Clients::new(memory.clone()),
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
+            slot_maps: Arc::new(SlotMaps::new()),
             heavy_reads: shares::PermitShares::new(limits::HEAVY_READS_PER_USER_MAX),
             execution_memory: execution_memory::ExecutionMemory::default(),
             blocked: Arc::default(),

@@ -148,6 +148,14 @@ pub const RESP_NAME_BYTES_MAX: usize = 256;
 pub const RESP_WATCHED_BYTES_MAX: usize = 64 << 20;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_TTL: Duration = Duration::from_millis(20);
+/// Longest time between two checks of which nodes are primaries for the clients of Redis Cluster.
+pub const SLOT_MAP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of pairs of a client address and a set of primaries for which a node counts the slot maps.
+pub const SLOT_MAP_KINDS_MAX: usize = 4096;
+/// Maximum of each such count. It limits the refusals that are caused by clients which have exited.
+pub const SLOT_MAP_COPIES_MAX: u8 = 8;
+/// Time within which the next listing from an address is attributed to a client that has just loaded a map.
+pub const SLOT_MAP_FRESH_FOR: Duration = Duration::from_secs(1);
 
 // The replies of a forwarded batch of scripts must fit into one frame between nodes, even if the last
 // script has a reply of the largest size.

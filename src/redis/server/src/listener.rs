@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE_PROBES, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
 use crate::server::acl::refresh_clients;
 use crate::session::ListenerKind;
-use crate::{Resp, RespShared, acl, connection};
+use crate::{Resp, RespShared, acl, connection, slot_maps};
 
 /// The protocol's name for the accept and shutdown helpers, which other protocols use too.
 const PROTOCOL: &str = "resp";
@@ -136,13 +136,15 @@ impl Resp {
 
         let sampling = sample_rates(&self.shared);
         let following = follow_users(&self.shared);
-        tokio::pin!(stop, sampling, following);
+        let observing = slot_maps::follow(&self.shared);
+        tokio::pin!(stop, sampling, following, observing);
         loop {
             tokio::select! {
                 () = &mut stop => break,
                 Some(_) = connections.join_next() => {}
                 () = &mut sampling => {}
                 () = &mut following => {}
+                () = &mut observing, if listener_kind == ListenerKind::Cluster => {}
                 stream = accept(&listener, PROTOCOL) => admit(stream.into(), &mut connections),
             }
         }

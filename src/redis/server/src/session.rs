@@ -35,6 +35,7 @@ use crate::command_table::CommandEntry;
 use crate::large_reply::LargeReply;
 use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
 use crate::pubsub::{Broker, PublishedMessage, PushMessage, Subscriptions};
+use crate::slot_maps::ClientMap;
 use crate::tracking::session::{Tracking, invalidation};
 
 pub(crate) use crate::client_registry::ListenerKind;
@@ -143,6 +144,8 @@ pub(crate) struct Session {
     pub(crate) consistency: Consistency,
     /// Whether the client reads from replicas (`READONLY`).
     pub(crate) readonly: bool,
+    /// The age of the client's slot map, for a connection to the cluster port.
+    pub(crate) slot_map: Option<Arc<ClientMap>>,
     pub(crate) queue: Option<QueuedCommands>,
     pub(crate) watched: WatchedKeys,
     /// The client's user, or `None` if the client has not authenticated.
@@ -217,6 +220,7 @@ impl Session {
             translates_errors: listener_kind == ListenerKind::Standalone,
             consistency: config.resp_consistency,
             readonly: false,
+            slot_map: None,
             queue: None,
             watched: WatchedKeys::default(),
             caller: None,

@@ -223,7 +223,7 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             "2.0.0",
             "Publish a message to a channel's subscribers on all nodes.",
         )
-        .differs("In a script, the message is sent after the script commits, and the reply is 0."),
+        .differs("In a script, the message is sent after the script commits, and the reply counts only the subscribers of the node that runs the script."),
         ServerCommand::Publish,
     ),
     (

@@ -66,6 +66,7 @@ use crate::limits::{
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ListenerKind, Session};
+use crate::slot_maps::ClientMap;
 use crate::{RespShared, acl, command_table};
 
 /// The reason why a connection closes.
@@ -136,6 +137,9 @@ pub(crate) async fn serve(
     let mut session = Session::new(client.clone(), listener_kind, &shared.config);
     session.streams_replies = true;
     session.ticket = Some(ticket);
+    if listener_kind == ListenerKind::Cluster {
+        session.slot_map = Some(Arc::new(ClientMap::new(&shared, client.addr.ip())));
+    }
     let mut connection = Connection::new(stream, session, shared);
     let served = async {
         let reason = connection.serve(pin!(poll_only_when_woken(next_signal(&client, stopping)))).await;

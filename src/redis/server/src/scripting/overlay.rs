@@ -540,12 +540,13 @@ impl Overlay {
 
             CommandKind::Server(command @ (ServerCommand::Publish | ServerCommand::Spublish)) => {
                 self.charge_arguments(args)?;
-                self.messages.push(Message {
-                    is_shard: command == ServerCommand::Spublish,
-                    channel: args[1].clone(),
-                    text: args[2].clone(),
-                });
-                Ok(Value::Int(0))
+                let is_shard = command == ServerCommand::Spublish;
+
+                // The script needs its reply before the message is sent, so only this node's subscribers
+                // count, as in Redis Cluster.
+                let subscribers = self.actor.origin.shared()?.broker.count_subscribers(is_shard, &args[1]);
+                self.messages.push(Message { is_shard, channel: args[1].clone(), text: args[2].clone() });
+                Ok(Value::count(subscribers))
             }
 
             CommandKind::Server(ServerCommand::Select) => {

@@ -68,7 +68,14 @@ pub(super) fn run(call: &Call<'_>) -> Value {
     // Only a connection can take a reply that is already encoded. A script converts it to Lua values.
     let protocol = call.session.streams_replies.then_some(call.session.protocol);
     let every = || ALL_DETAILS.reply(protocol);
-    let Some((subcommand, arguments)) = call.arguments.split_first() else { return every() };
+    let Some((subcommand, arguments)) = call.arguments.split_first() else {
+        // Clients of Redis Cluster request the table when they start, to find the keys in their commands.
+        if let Some(map) = &call.session.slot_map {
+            map.record_start(call.node);
+        }
+        return every();
+    };
+
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), arguments) {
         (b"count", []) => Value::count(command_table::rows()),

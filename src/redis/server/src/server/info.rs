@@ -15,7 +15,6 @@ use quorate_primitives::key::NamespaceId;
 use tokio::time::Instant;
 
 use super::{Call, cluster, config, redis_node_id, sentinel};
-use crate::keyspace;
 use crate::metrics::info_counters::Totals;
 use crate::session::ListenerKind;
 
@@ -291,7 +290,10 @@ fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
 /// Returns the number of keys in each database, as `DBSIZE` counts them. The timeout is short, because
 /// operators need `INFO` even while a group has no leader.
 async fn keys(call: &Call<'_>) -> InfoLines {
-    let scope = keyspace::scope(call.session.listener_kind);
+    let scope = match call.session.listener_kind {
+        ListenerKind::Standalone => Scope::All,
+        ListenerKind::Cluster => Scope::LedHere,
+    };
     if scope == Scope::LedHere && !call.node.storage().data_groups().any(|group| group.leads()) {
         return Vec::new();
     }

@@ -33,9 +33,9 @@ impl Overlay {
         }
         match operation {
             KeyspaceOp::Scan(plan) => self.scan_page(&plan),
-            KeyspaceOp::Keys(pattern) => self.matching_keys(&pattern),
-            KeyspaceOp::Size => self.count_keys(),
-            KeyspaceOp::Random => self.random_key(),
+            KeyspaceOp::Keys(pattern) => self.list(|overlay, scope| overlay.matching_keys(scope, &pattern)),
+            KeyspaceOp::Size => self.list(Self::count_keys),
+            KeyspaceOp::Random => self.list(Self::random_key),
             KeyspaceOp::Accesses(key, statistic) => self.key_statistic(&key, statistic),
             KeyspaceOp::MemoryStats => Ok(keyspace::memory_stats(&self.node)),
             KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
@@ -62,8 +62,11 @@ impl Overlay {
         self.or_fail(reply)
     }
 
-    fn scope(&self) -> Scope {
-        keyspace::scope(self.actor.origin.listener_kind)
+    /// Executes `read` on the slots that a listing of the client covers.
+    fn list(&mut self, read: impl FnOnce(&mut Self, Scope) -> Result<Value, Value>) -> Result<Value, Value> {
+        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, 0))?;
+        let reply = read(self, listing.scope())?;
+        self.or_fail(listing.finish(&self.node)).map(|()| reply)
     }
 
     /// Fails the attempt if a read failed for any reason but its arguments.
@@ -124,11 +127,13 @@ impl Overlay {
     fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
         let namespace = self.context.namespace;
         let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
-        let (mut keys, next) = self.other_keys(self.scope(), namespace, &prefix, plan.cursor, plan.limit)?;
+        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, plan.cursor))?;
+        let (mut keys, next) =
+            self.other_keys(listing.scope(), namespace, &prefix, listing.position, plan.limit)?;
 
         // A cursor is a position in the scan order, so each of the overlay's keys belongs to exactly one
         // page.
-        let page = plan.cursor..if next == 0 { u64::MAX } else { next };
+        let page = listing.position..if next == 0 { u64::MAX } else { next };
         let mut own = self.own_keys(namespace);
         own.retain(|key| page.contains(&Position::of(key).to_number()));
         if let Some(kind) = plan.kind.as_deref() {
@@ -137,34 +142,36 @@ impl Overlay {
             let filtered = self.runtime.block_on(filtered);
             keys = self.or_fail(filtered)?;
         }
-        Ok(scan_reply(plan.pattern.as_ref(), keys.into_iter().chain(own), next))
+
+        let cursor = self.or_fail(listing.finish_page(&self.node, next))?;
+        Ok(scan_reply(plan.pattern.as_ref(), keys.into_iter().chain(own), cursor))
     }
 
-    fn matching_keys(&mut self, pattern: &Glob) -> Result<Value, Value> {
+    fn matching_keys(&mut self, scope: Scope, pattern: &Glob) -> Result<Value, Value> {
         let mut matched = Matched::default();
-        self.visit_keys(self.scope(), self.context.namespace, &scan_prefix(pattern), |keys| {
+        self.visit_keys(scope, self.context.namespace, &scan_prefix(pattern), |keys| {
             matched.add(pattern, keys)
         })?;
         Ok(matched.into_reply())
     }
 
-    fn count_keys(&mut self) -> Result<Value, Value> {
+    fn count_keys(&mut self, scope: Scope) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
+        let counts = self.runtime.block_on(self.node.count(scope, self.deadline));
         let stored = self.or_fail(counts)?.get(&namespace).map_or(0, |count| count.keys) as i64;
         let own = self.scratch.presence().filter(|own| own.key.namespace() == namespace);
         let added: i64 = own.map(|own| i64::from(own.exists) - i64::from(own.existed)).sum();
         Ok(Value::Int((stored + added).max(0)))
     }
 
-    fn random_key(&mut self) -> Result<Value, Value> {
+    fn random_key(&mut self, scope: Scope) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let stored = self.runtime.block_on(self.node.random_key(namespace, self.scope(), self.deadline));
+        let stored = self.runtime.block_on(self.node.random_key(namespace, scope, self.deadline));
 
         // The script may have deleted a key that the overlay holds, so such a key is not accepted here.
         let mut found = self.or_fail(stored)?.filter(|key| !self.scratch.has(key));
         if found.is_none() {
-            self.visit_keys(self.scope(), namespace, &[], |keys| {
+            self.visit_keys(scope, namespace, &[], |keys| {
                 found = keys.get(random::bits64() as usize % keys.len().max(1)).cloned();
                 found.is_none()
             })?;

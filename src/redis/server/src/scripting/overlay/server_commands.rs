@@ -6,7 +6,7 @@
 //! session, and it is harmless to repeat.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_commands::command_info;
@@ -21,12 +21,14 @@ use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::scripting::scheduler::timed_out;
 use crate::server::{self, Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
+use crate::slot_maps::Lister;
 
 /// The server and the listener through which a job (the scripts of one client) arrived.
 #[derive(Debug, Clone)]
 pub(in crate::scripting) struct Origin {
     shared: Weak<RespShared>,
-    pub(super) listener_kind: ListenerKind,
+    listener_kind: ListenerKind,
+    pub(super) lister: Lister,
     /// The server's end of the client's connection.
     local: SocketAddr,
 }
@@ -35,13 +37,17 @@ impl Origin {
     pub(in crate::scripting) fn of(call: &Call<'_>) -> Self {
         let listener_kind = call.session.listener_kind;
         let local = call.session.client.local;
-        Self { shared: call.shared.this.clone(), listener_kind, local }
+        Self { shared: call.shared.this.clone(), listener_kind, local, lister: Lister::of(call.session) }
     }
 
     /// Returns the origin of a job whose client is not connected to this node.
     pub(in crate::scripting) fn remote(shared: Weak<RespShared>) -> Self {
         let local = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        Self { shared, listener_kind: ListenerKind::Standalone, local }
+        Self { shared, listener_kind: ListenerKind::Standalone, local, lister: Lister::default() }
+    }
+
+    pub(super) fn shared(&self) -> Result<Arc<RespShared>, Value> {
+        self.shared.upgrade().ok_or_else(|| Value::err("the node is shutting down"))
     }
 }
 
@@ -65,7 +71,7 @@ impl Overlay {
         let arguments = &args[1..];
         self.check_time().map_err(Value::err)?;
         let origin = &self.actor.origin;
-        let shared = origin.shared.upgrade().ok_or_else(|| Value::err("the node is shutting down"))?;
+        let shared = origin.shared()?;
 
         let reply = self.runtime.block_on(async {
             // The temporary session has its own registry, which keeps it out of `CLIENT LIST` and the client

@@ -63,11 +63,14 @@ pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     }
 
     let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
-    let topology = call.shared.routes.current(call.node)?;
+    let name = subcommand.to_ascii_lowercase();
+    let topology = match (&call.session.slot_map, name.as_slice()) {
+        (Some(map), b"slots" | b"shards" | b"nodes") => map.reload(call.node)?.into(),
+        _ => call.shared.routes.current(call.node)?,
+    };
     let report =
         ClusterReport { cluster: call.node.storage().cluster_id().unwrap_or_default(), topology: &topology };
 
-    let name = subcommand.to_ascii_lowercase();
     Ok(match (name.as_slice(), arguments) {
         (b"slots", []) => report.slots(),
         (b"shards", []) => report.shards(),
