@@ -72,6 +72,9 @@ impl Records {
         if self.saved_version.fetch_max(saved.version, Relaxed) >= saved.version {
             let _ = retry_temporary(|| self.delete_cursor()).await;
             self.rollback.notify_one();
+
+            // Never return, because the caller could save the cursor again before the mirror has stopped.
+            std::future::pending::<()>().await;
         }
     }
 
