@@ -260,7 +260,7 @@ mod tests {
 
     /// Nodes of adjacent releases exchange these bytes, so they must not change.
     #[test]
-    fn handshake_of_version_3_is_stable() {
+    fn handshake_of_released_versions_is_stable() {
         let hello = Hello { version: 3, ..HELLO };
         let wire = [
             &b"QRPEER\r\n"[..],
@@ -274,7 +274,11 @@ mod tests {
         ]
         .concat();
         assert_eq!(hello.to_bytes(), wire);
-        assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
+
+        // The hello of version 4 differs only in its number. That of version 3 is refused by name.
+        let of_version_4 = [&wire[..8], &[4, 0], &wire[10..]].concat();
+        assert_eq!(Hello::from_bytes(of_version_4.into()), Ok(Hello { version: 4, ..HELLO }));
+        assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Version { theirs: 3, oldest: 4 }));
 
         let wire =
             [&1_u64.to_le_bytes()[..], &77_u128.to_le_bytes(), &6_u64.to_le_bytes(), &2_u64.to_le_bytes()]
