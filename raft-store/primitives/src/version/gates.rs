@@ -12,7 +12,7 @@ pub struct Gate {
 /// Why the code for the versions before a [`Gate`] exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GatePurpose {
-    /// A stored log, a snapshot or a released recording needs it, so it stays for ever.
+    /// A stored log, a snapshot or a released recording needs it, so it is permanent.
     Replay,
     /// A member with the previous build needs it, so it is deleted when the next version opens.
     MixedClusters,

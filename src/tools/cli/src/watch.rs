@@ -12,8 +12,8 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::kv::{BASE64_PREFIX, text};
 
-/// The data of an event. The fields are kept verbatim, because parsing a stored value would round its numbers,
-/// or fail.
+/// The data of an event. The fields are kept verbatim, because parsing a stored value would round its
+/// numbers, or fail.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
 #[derive(Debug, clap::Args)]
