@@ -1,18 +1,22 @@
 //! Connection tests, mostly with slow or misbehaving clients.
 
 use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::Starting;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
 use quorate_config::Config;
+use quorate_primitives::Few;
 use quorate_transport::listener::testing::responses_at_shutdown;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::Resp;
-use crate::limits::{RESP_IDLE_LINGER_TIMEOUT, RESP_READ_BYTES};
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_IDLE_LINGER_TIMEOUT, RESP_READ_BYTES, RESP_STALL_MAX};
 
 /// Starts a listener. Returns the server, its address and a guard that stops it when dropped. The node
 /// never finishes starting, so data commands get `-LOADING`.
