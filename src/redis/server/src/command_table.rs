@@ -3,6 +3,7 @@
 //!
 //! A command's row number also indexes its metrics.
 
+pub(crate) mod audited;
 mod command_specs;
 mod server_command;
 mod subcommand_specs;
@@ -14,7 +15,6 @@ use quorate_commands::planners::spec::{DataCommand, KeyPositions, Property, Spec
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::integer::parse_integer;
 
-use crate::audit;
 use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
 
 pub(crate) use server_command::{EvalVariant, ScriptSource, ServerCommand, TopicKind};
@@ -56,7 +56,7 @@ impl CommandEntry {
             && (spec.flags.contains(&"fast") || spec.has(Property::RangeRead));
         let names_database = matches!(kind, CommandKind::Server(ServerCommand::Select))
             || spec.has(Property::WritesOtherDatabase);
-        let may_be_audited = audit::may_be_audited(spec);
+        let may_be_audited = audited::may_be_audited(spec);
         Self { spec, row, kind, writes: spec.writes(), names_database, may_be_audited, is_cheap }
     }
 }

@@ -8,11 +8,67 @@ use quorate_commands::plan::{Applied, Context, ReadReplyBuilder, ReadResult, Wri
 use quorate_commands::planners::unsupported;
 use quorate_commands::protocol::Value;
 use quorate_node::{ReadOk, WriteOk};
-use quorate_primitives::Few;
+use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_primitives::outcome::Outcome;
+use quorate_primitives::{Few, blocking};
+use quorate_state::command::Content;
+use quorate_state::map::Entry;
+
+use crate::RespShared;
+use crate::session::Session;
 
 /// How many bytes of a client's input an error message quotes, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
+
+/// How long it takes to build the reply to a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BuildCost {
+    Light,
+    /// Building the reply would stall the event loop, but takes only one pass over strings.
+    Heavy,
+    /// Building the reply combines large collections, which may take minutes.
+    Unlimited,
+}
+
+impl BuildCost {
+    pub(crate) fn of<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> Self {
+        if entries.clone().map(Entry::work_bytes).sum::<usize>() <= HEAVY_READ_BYTES {
+            Self::Light
+        } else if entries.into_iter().any(|entry| matches!(entry.content, Content::Collection(_))) {
+            Self::Unlimited
+        } else {
+            Self::Heavy
+        }
+    }
+
+    pub(crate) fn of_results(results: &[Result<ReadOk>]) -> Self {
+        Self::of(results.iter().flatten().filter_map(|found| found.entry.as_ref()))
+    }
+
+    /// Builds a reply, off the event loop unless the cost is `Light`. `Unlimited` work first waits until
+    /// the user has fewer than the maximum number of such reads in progress, and is cancelled if the client
+    /// has gone.
+    pub(crate) async fn build(
+        self,
+        shared: &RespShared,
+        session: &Session,
+        build: impl FnOnce() -> Value + Send + 'static,
+    ) -> Value {
+        if self != Self::Unlimited {
+            return blocking::compute_if(self == Self::Heavy, build).await;
+        }
+        let computed = async {
+            let _share = shared.heavy_reads.acquire(session.share()).await;
+            blocking::compute_sliced(build).await
+        };
+        Box::pin(session.client.unless_gone(computed)).await.unwrap_or_else(cancelled)
+    }
+}
+
+/// Returns the reply to a read whose client has gone.
+pub(crate) fn cancelled() -> Value {
+    Value::err("the command was cancelled, because its connection is closing")
+}
 
 /// Builds the reply to a read from its per-key results, and takes their entries.
 pub(crate) fn read_reply(

@@ -27,7 +27,6 @@ use quorate_state::command::Condition;
 use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::admission::Ticket;
 
-use crate::acl::rules::may_subscribe;
 use crate::arguments::{ARGUMENT_BYTES, detach_argument};
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
@@ -437,26 +436,6 @@ impl Session {
 
     pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
-    }
-
-    /// Gives the connection a user, or new rules for its user. If the rules differ, the connection closes if
-    /// it tracks keys, is a monitor, or has a subscription that is no longer allowed.
-    pub(crate) fn sign_in(&mut self, caller: Caller) {
-        if self.caller.as_ref().is_none_or(|before| before.selectors() != caller.selectors()) {
-            let is_allowed = |topics: &Subscriptions| {
-                !topics.is_monitor() && topics.all(|kind, name| may_subscribe(&caller, kind, name))
-            };
-            if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
-                self.tracking = None;
-                self.subscriptions = None;
-                self.closing = true;
-            }
-            if let Some(queue) = &mut self.queue {
-                queue.has_new_rules = true;
-            }
-        }
-        *self.client.caller.lock() = Some(caller.clone());
-        self.caller = Some(caller);
     }
 
     /// Revokes the connection's permissions, and drops its transaction, watched keys and subscriptions.

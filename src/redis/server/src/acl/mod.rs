@@ -20,12 +20,12 @@ use quorate_node::Node;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::clock;
-use rules::{Invocation, Refusal};
+use rules::{Invocation, Refusal, may_subscribe};
 
 use crate::classify::is_slow_to_plan;
 use crate::client_registry::RespClient;
 use crate::command_table::{self, CommandEntry, CommandKind, ServerCommand};
-use crate::pubsub::is_sentinel_channel;
+use crate::pubsub::{Subscriptions, is_sentinel_channel};
 use crate::reply::{UNKNOWN_IN_SCRIPT, unknown_command, unknown_subcommand};
 use crate::session::Session;
 
@@ -75,6 +75,28 @@ pub(crate) fn current(
         // connection stays open.
         Err(Denied::Unconfirmed) => Err(Denied::Unconfirmed),
         Err(_) => Err(end(session)),
+    }
+}
+
+impl Session {
+    /// Gives the connection a user, or new rules for its user. If the rules differ, the connection closes if
+    /// it tracks keys, is a monitor, or has a subscription that is no longer allowed.
+    pub(crate) fn sign_in(&mut self, caller: Caller) {
+        if self.caller.as_ref().is_none_or(|before| before.selectors() != caller.selectors()) {
+            let is_allowed = |topics: &Subscriptions| {
+                !topics.is_monitor() && topics.all(|kind, name| may_subscribe(&caller, kind, name))
+            };
+            if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
+                self.tracking = None;
+                self.subscriptions = None;
+                self.closing = true;
+            }
+            if let Some(queue) = &mut self.queue {
+                queue.has_new_rules = true;
+            }
+        }
+        *self.client.caller.lock() = Some(caller.clone());
+        self.caller = Some(caller);
     }
 }
 

@@ -20,7 +20,7 @@ use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_primitives::key::NamespaceId;
 
-pub(crate) use self::actions::{Action, may_be_audited};
+pub(crate) use self::actions::Action;
 use crate::command_table;
 use crate::reply::UNKNOWN_IN_SCRIPT;
 use crate::session::Session;

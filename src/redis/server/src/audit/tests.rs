@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::actions::AUDITED;
 use crate::command_table;
+use crate::command_table::audited::AUDITED;
 
 /// The commands and subcommands that are not audited. The commands that a script or transaction executes are
 /// audited on their own.

@@ -59,11 +59,10 @@ use self::run::{CommandRun, Step};
 use self::send_reply::is_large;
 use self::slow_request::RunStart;
 use crate::classify::ExecutionMode;
-use crate::large_reply::BuildCost;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES,
 };
-use crate::reply::{read_reply, write_reply};
+use crate::reply::{BuildCost, read_reply, write_reply};
 use crate::server::{Call, ServerCommand};
 use crate::session::{GroupFilter, ListenerKind, Session};
 use crate::{RespShared, acl, command_table, transaction};

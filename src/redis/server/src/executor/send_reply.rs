@@ -13,8 +13,8 @@ use quorate_node::ReadOk;
 use quorate_primitives::limits::HEAVY_STRING_BYTES;
 
 use super::Executor;
-use crate::large_reply::{BuildCost, LargeReply};
-use crate::reply::read_reply;
+use crate::large_reply::LargeReply;
+use crate::reply::{BuildCost, read_reply};
 use crate::session::ReplyMode;
 use crate::waiting;
 
@@ -59,7 +59,7 @@ impl Executor<'_> {
                 // alive.
                 drop(results);
                 self.shared.metrics.record_call(row, &Value::OK, self.elapsed());
-                let reply = LargeReply::of_range(range, self.session);
+                let reply = LargeReply::of_range(range, &self.session.client, self.session.protocol);
                 return self.send_large(reply, true, out).await;
             }
             Ok(None) if let Some(fill) = fill => {
@@ -81,7 +81,7 @@ impl Executor<'_> {
     pub(super) async fn send_reply(&mut self, reply: Value, is_last: bool, out: &mut BytesMut) {
         let bytes = reply.bytes();
         if is_large(&reply, bytes) {
-            let reply = LargeReply::of_value(reply, bytes, self.session);
+            let reply = LargeReply::of_value(reply, bytes, &self.session.client, self.session.protocol);
             Box::pin(self.send_large(reply, is_last, out)).await;
         } else {
             self.write_small(&reply, bytes, out);
