@@ -223,7 +223,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
 
     // Keep errors such as `CLUSTERDOWN`, which the standalone port translates for clients that do not know
     // Redis Cluster.
-    session.translates_errors = false;
+    session.replies.translates_errors = false;
     session.sign_in(caller);
     let mut out = BytesMut::new();
     let mut at = 0;

@@ -5,6 +5,8 @@
 //! request. The `*_charge` fields count memory towards the node's limit for all clients. If that is
 //! exceeded, the clients that use the most are *evicted*, which disconnects them.
 
+mod writes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +21,6 @@ use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
 use quorate_commands::protocol::{Value, encode};
 use quorate_config::{Config, Consistency};
-use quorate_primitives::GroupId;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_runtime::client_memory::MemoryCharge;
 use quorate_runtime::{clock, random};
@@ -27,6 +28,7 @@ use quorate_state::command::Condition;
 use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::admission::Ticket;
 
+use self::writes::Writes;
 use crate::arguments::{ARGUMENT_BYTES, detach_argument};
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
@@ -40,11 +42,65 @@ use crate::tracking::session::{Tracking, invalidation};
 pub(crate) use crate::client_registry::ListenerKind;
 
 /// The `CLIENT REPLY` mode of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
+    #[default]
     On,
     Off,
     SkipNext,
+}
+
+/// How a connection's replies are written, and what remains of the last one.
+#[derive(Debug, Default)]
+pub(crate) struct Replies {
+    mode: ReplyMode,
+    /// Whether the errors of unavailable groups are translated for clients that do not know Redis Cluster.
+    pub(crate) translates_errors: bool,
+    /// Whether a large reply may be left in `rest`, for the connection to send after the run. A session for
+    /// an HTTP request needs all replies at once.
+    pub(crate) may_stream: bool,
+    /// The rest of the run's last reply.
+    pub(crate) rest: Option<Box<LargeReply>>,
+    /// The slow log entry of the run that left `rest`, and its duration so far. It is not logged yet,
+    /// because the time for encoding the rest counts too.
+    pub(crate) streamed_request: Option<Box<(SlowRequest, Duration)>>,
+}
+
+impl Replies {
+    /// Returns whether `CLIENT REPLY` allows the next reply.
+    pub(crate) fn are_on(&self) -> bool {
+        self.mode == ReplyMode::On
+    }
+
+    pub(crate) fn set_mode(&mut self, mode: ReplyMode) {
+        // As in Redis, `SKIP` has no effect while replies are off.
+        if (self.mode, mode) != (ReplyMode::Off, ReplyMode::SkipNext) {
+            self.mode = mode;
+        }
+    }
+}
+
+/// What a connection's earlier runs have shown about the commands that may share its next one.
+#[derive(Debug)]
+pub(crate) struct RunLimits {
+    /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
+    /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other
+    /// commands.
+    pub(crate) commands_max: usize,
+    /// Whether this client's reads are kept out of the Raft log, where every replica would store their
+    /// replies. It is set when a read among writes has had a large reply, and cleared after a run whose
+    /// reads are all small.
+    pub(crate) has_large_reads: bool,
+}
+
+impl RunLimits {
+    /// Doubles `commands_max` again after each run that reaches it.
+    #[inline]
+    pub(crate) fn record_run(&mut self, commands: usize) {
+        if commands == self.commands_max {
+            self.commands_max = (2 * commands).min(RESP_BATCH_COMMANDS_MAX);
+        }
+    }
 }
 
 /// Watched keys, each with a condition that fails once the key changes.
@@ -137,9 +193,6 @@ pub(crate) struct Session {
     /// The selected namespace, which Redis clients see as a database.
     pub(crate) namespace: NamespaceId,
     pub(crate) protocol: RespVersion,
-    pub(crate) reply_mode: ReplyMode,
-    /// Whether the errors of unavailable groups are translated for clients that do not know Redis Cluster.
-    pub(crate) translates_errors: bool,
     pub(crate) consistency: Consistency,
     /// Whether the client reads from replicas (`READONLY`).
     pub(crate) readonly: bool,
@@ -160,34 +213,12 @@ pub(crate) struct Session {
     pub(crate) batch_refusal: Option<Box<Value>>,
     /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
-    /// Whether a large reply may be left in `large_reply`, for the connection to send after the run. A
-    /// session for an HTTP request needs all replies at once.
-    pub(crate) streams_replies: bool,
-    /// The rest of the run's last reply.
-    pub(crate) large_reply: Option<Box<LargeReply>>,
-    /// The slow log entry of the run that left `large_reply`, and its duration so far. It is not logged
-    /// yet, because the time for encoding the rest counts too.
-    pub(crate) streamed_request: Option<Box<(SlowRequest, Duration)>>,
+    pub(crate) replies: Replies,
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether a write was acknowledged asynchronously. It stays set until `WAIT` has reported that, and the
-    /// client has written again.
-    pub(crate) has_async_write: bool,
-    /// Whether the client has used `WAIT`, which disables asynchronous acknowledgement for it.
-    pub(crate) uses_wait: bool,
-    /// The namespaces that the connection may have written to, for `WAITAOF`.
-    pub(crate) write_scope: WriteScope,
-    /// The groups that the connection may have written to, for `WAIT`.
-    pub(crate) written_groups: GroupFilter,
-    /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
-    /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other
-    /// commands.
-    pub(crate) run_commands_max: usize,
-    /// Whether this client's reads are kept out of the Raft log, where every replica would store their
-    /// replies. It is set when a read among writes has had a large reply, and cleared after a run whose
-    /// reads are all small.
-    pub(crate) has_large_reads: bool,
+    pub(crate) writes: Writes,
+    pub(crate) run_limits: RunLimits,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
     /// The values that the commands of the current run have decoded from their arguments.
@@ -198,15 +229,11 @@ pub(crate) struct Session {
     seed: u64,
     /// The largest value that a command may write (`--value-max`).
     value_bytes_max: usize,
-    /// The consistency level to which `RESET` returns.
-    consistency_default: Consistency,
 }
 
 impl Session {
     pub(crate) fn new(client: Arc<RespClient>, listener_kind: ListenerKind, config: &Config) -> Self {
         Self {
-            run_commands_max: RESP_BATCH_COMMANDS_MAX,
-            has_large_reads: false,
             output_charge: client.account.buffer(),
             decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
@@ -215,8 +242,10 @@ impl Session {
             listener_kind,
             namespace: DEFAULT_NAMESPACE,
             protocol: RespVersion::default(),
-            reply_mode: ReplyMode::On,
-            translates_errors: listener_kind == ListenerKind::Standalone,
+            replies: Replies {
+                translates_errors: listener_kind == ListenerKind::Standalone,
+                ..Replies::default()
+            },
             consistency: config.resp_consistency,
             readonly: false,
             slot_map: None,
@@ -228,17 +257,11 @@ impl Session {
             closing: false,
             batch_refusal: None,
             blocked: None,
-            streams_replies: false,
-            large_reply: None,
-            streamed_request: None,
             subscriptions: None,
             tracking: None,
-            has_async_write: false,
-            uses_wait: false,
-            write_scope: WriteScope::None,
-            written_groups: GroupFilter::default(),
+            writes: Writes::default(),
+            run_limits: RunLimits { commands_max: RESP_BATCH_COMMANDS_MAX, has_large_reads: false },
             value_bytes_max: config.value_max,
-            consistency_default: config.resp_consistency,
         }
     }
 
@@ -264,8 +287,8 @@ impl Session {
     }
 
     pub(crate) fn select(&mut self, namespace: NamespaceId) {
-        if namespace != self.namespace && self.write_scope == WriteScope::Selected {
-            self.write_scope = WriteScope::Any;
+        if namespace != self.namespace {
+            self.writes.leave_namespace();
         }
         self.namespace = namespace;
         self.client.database.store(namespace, Relaxed);
@@ -283,15 +306,15 @@ impl Session {
     }
 
     pub(crate) fn write_reply(&mut self, value: &Value, out: &mut BytesMut) {
-        match self.reply_mode {
+        match self.replies.mode {
             // Push messages are not replies, so `CLIENT REPLY` does not suppress them.
             _ if value.is_push() => encode::put(out, value, self.protocol),
             ReplyMode::On => match value {
-                Value::Error(error) if self.translates_errors => self.write_error(error, value, out),
+                Value::Error(error) if self.replies.translates_errors => self.write_error(error, value, out),
                 _ => encode::put(out, value, self.protocol),
             },
             ReplyMode::Off => {}
-            ReplyMode::SkipNext => self.reply_mode = ReplyMode::On,
+            ReplyMode::SkipNext => self.replies.mode = ReplyMode::On,
         }
     }
 
@@ -302,7 +325,7 @@ impl Session {
             // Clients know only one way to learn that an outcome is unknown: the connection closes. They
             // match replies to commands by position, so the rest of the run gets no replies either.
             tracing::debug!(addr = %self.client.addr, error, "closing a Redis connection: unknown outcome");
-            self.reply_mode = ReplyMode::Off;
+            self.replies.mode = ReplyMode::Off;
             self.closing = true;
         } else {
             encode::put(out, errors::as_loading(error).as_ref().unwrap_or(reply), self.protocol);
@@ -448,49 +471,14 @@ impl Session {
         *self.client.caller.lock() = None;
     }
 
-    pub(crate) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self, config: &Config) {
         self.sign_out();
         self.set_protocol(RespVersion::default());
         self.select(DEFAULT_NAMESPACE);
-        self.reply_mode = ReplyMode::On;
-        self.consistency = self.consistency_default;
+        self.replies.mode = ReplyMode::On;
+        self.consistency = config.resp_consistency;
         self.readonly = false;
         *self.client.name.lock() = Bytes::new();
-    }
-}
-
-/// A set of groups in one 64-bit word, so that recording the group of a write costs almost nothing. Groups
-/// share bits, so it may appear to contain groups that were not added.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct GroupFilter(u64);
-
-impl GroupFilter {
-    pub(crate) const ALL: Self = Self(u64::MAX);
-
-    pub(crate) fn insert(&mut self, group: GroupId) {
-        self.0 |= 1 << (group % u64::BITS);
-    }
-
-    pub(crate) fn may_contain(self, group: GroupId) -> bool {
-        self.0 & 1 << (group % u64::BITS) != 0
-    }
-}
-
-/// The namespaces that a connection may have written to, from the fewest to the most.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum WriteScope {
-    /// The connection has not accessed any key.
-    None,
-    /// Only the selected namespace.
-    Selected,
-    /// The connection has switched namespaces after it accessed keys, or has run a script, `MOVE` or `COPY`.
-    Any,
-}
-
-impl WriteScope {
-    /// Widens the scope to at least `scope`.
-    pub(crate) fn include(&mut self, scope: Self) {
-        *self = scope.max(*self);
     }
 }
 

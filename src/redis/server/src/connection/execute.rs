@@ -95,7 +95,7 @@ impl Connection {
 
             self.session.charge_state();
             self.send()?;
-            if let Some(reply) = self.session.large_reply.take() {
+            if let Some(reply) = self.session.replies.rest.take() {
                 Box::pin(self.stream_reply(reply)).await?;
             }
 

@@ -119,7 +119,7 @@ pub(crate) async fn serve(
     let client = clients.register(stream.peer_addr()?, stream.local_addr()?);
     let registration = Registration(shared.clone(), listener_kind, client.id);
     let mut session = Session::new(client.clone(), listener_kind, &shared.config);
-    session.streams_replies = true;
+    session.replies.may_stream = true;
     session.ticket = Some(ticket);
     if listener_kind == ListenerKind::Cluster {
         session.slot_map = Some(Arc::new(ClientMap::new(&shared, client.addr.ip())));

@@ -37,7 +37,7 @@ impl Connection {
                 self.send_when_writable().await?;
             }
         }
-        if let Some((node, streamed)) = self.shared.node().zip(self.session.streamed_request.take()) {
+        if let Some((node, streamed)) = self.shared.node().zip(self.session.replies.streamed_request.take()) {
             let (request, took) = *streamed;
             if node.slow_log().is_slow(took + encoding) {
                 node.slow_log().record(request, took + encoding);

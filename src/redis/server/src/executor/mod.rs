@@ -59,12 +59,10 @@ use self::run::{CommandRun, Step};
 use self::send_reply::is_large;
 use self::slow_request::RunStart;
 use crate::classify::ExecutionMode;
-use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES,
-};
+use crate::limits::{RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES};
 use crate::reply::{BuildCost, read_reply, write_reply};
 use crate::server::{Call, ServerCommand};
-use crate::session::{GroupFilter, ListenerKind, Session};
+use crate::session::{ListenerKind, Session};
 use crate::{RespShared, acl, command_table, transaction};
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
@@ -115,7 +113,7 @@ pub(crate) async fn execute_run(
 
     let start = RunStart::new(session, &frames[at]);
     let replies_at = out.len();
-    frames = &frames[..frames.len().min(at + session.run_commands_max)];
+    frames = &frames[..frames.len().min(at + session.run_limits.commands_max)];
     let mut caching = None;
     if let Some(tracking) = &mut session.tracking {
         caching = tracking.caching;
@@ -152,11 +150,7 @@ pub(crate) async fn execute_run(
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
 
-    // The limit on the commands in a run is lowered when a run stops early. Double it again after each run
-    // that reaches it.
-    if next == at + session.run_commands_max {
-        session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
-    }
+    session.run_limits.record_run(next - at);
     session.commands += (next - at) as u64;
     if is_authenticated && let Some(caller) = &session.caller {
         node.authenticator().spend(caller, next - at, clock::boot_ns);
@@ -181,10 +175,10 @@ pub(crate) async fn execute_run(
 
     let took = elapsed.saturating_sub(stats.timings.blocked);
     shared.latency_spikes.observe(took);
-    if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
+    if !completed.is_empty() && (session.replies.rest.is_some() || node.slow_log().is_slow(took)) {
         let request = start.describe(completed, &session.client, request_id(client, first), &stats);
-        if session.large_reply.is_some() {
-            session.streamed_request = Some(Box::new((request, took)));
+        if session.replies.rest.is_some() {
+            session.replies.streamed_request = Some(Box::new((request, took)));
         } else {
             node.slow_log().record(request, took);
         }
@@ -253,8 +247,9 @@ impl Executor<'_> {
         let mut run = CommandRun::new(frames.len() - at, may_mix);
         // Reads do not go through the Raft log at `local` consistency, because a later `local` read
         // could then return an older value.
-        let may_log_reads =
-            may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
+        let may_log_reads = may_mix
+            && self.session.read_consistency() != Consistency::Local
+            && !self.session.run_limits.has_large_reads;
         let mut time_slice = YieldBudget::default();
 
         for frame in &frames[at..] {
@@ -356,7 +351,7 @@ impl Executor<'_> {
         let mut written = written.into_iter();
         // The size of some reads cannot be estimated in advance, so the size of their replies is
         // measured.
-        let watches_reads = has_writes || self.session.has_large_reads;
+        let watches_reads = has_writes || self.session.run_limits.has_large_reads;
         let mut largest_read = 0;
         let commands = run.steps.len();
         let mut time_slice = YieldBudget::default();
@@ -420,7 +415,7 @@ impl Executor<'_> {
             let bytes = reply.bytes();
             if watches_reads && is_read {
                 largest_read = bytes.max(largest_read);
-                self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
+                self.session.run_limits.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
             }
             self.shared.metrics.record_call(row, &reply, elapsed);
             if is_large(&reply, bytes) {
@@ -443,7 +438,7 @@ impl Executor<'_> {
     /// more than that. Otherwise each run would submit the whole rest of the pipeline again, and charge it
     /// to the rate limit.
     fn resume_after(&mut self, commands: usize) {
-        self.session.run_commands_max = commands + 1;
+        self.session.run_limits.commands_max = commands + 1;
         self.session.rewind_transaction();
     }
 
@@ -486,7 +481,8 @@ impl Executor<'_> {
         // An asynchronous acknowledgement carries no version, so it is used only if the replies are just
         // `OK`, and if the client neither tracks keys nor uses `WAIT`.
         let only_replies_ok = !run.needs_replies;
-        let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
+        let allows_async_ack =
+            only_replies_ok && self.session.tracking.is_none() && !self.session.writes.uses_wait;
         let acknowledge = if allows_async_ack { Acknowledge::EarlyIfAsync } else { Acknowledge::AfterCommit };
 
         // The standalone port keeps the pipeline's order across groups. On the cluster port, each group
@@ -504,21 +500,13 @@ impl Executor<'_> {
             _ => self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await,
         };
         for ok in written.results.iter().flatten() {
-            // A write that was acknowledged before its commit has the reply `Done`.
-            self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
-            // `WAIT` returns 0 while this flag is set, because an asynchronous write may have been lost.
-            // Only a new write clears the flag, so the client must repeat its write, and not only the
-            // `WAIT`.
-            if self.session.uses_wait && only_replies_ok && !matches!(ok.reply, Reply::Rejected(_)) {
-                self.session.has_async_write = false;
-            }
-            self.session.written_groups.insert(ok.group);
+            self.session.writes.record_result(ok, allows_async_ack, only_replies_ok);
         }
 
         // `WAIT` must then cover all groups. Writes to several groups may share a transaction, whose
         // results name only one of them, and a write that has failed may still have been applied.
         if run.spans_slots() || written.results.iter().any(Result::is_err) {
-            self.session.written_groups = GroupFilter::ALL;
+            self.session.writes.include_all_groups();
         }
 
         if let Some(tracking) = &mut self.session.tracking {

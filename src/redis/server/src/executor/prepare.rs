@@ -28,7 +28,7 @@ use crate::limits::{
 };
 use crate::reply::{unknown_command, unknown_subcommand};
 use crate::server::ServerCommand;
-use crate::session::{ListenerKind, WriteScope};
+use crate::session::ListenerKind;
 use crate::{acl, audit, databases, pipeline_needs, redirect, server, transaction, waiting};
 
 /// The result of trying to add a command to a run.
@@ -198,7 +198,7 @@ impl Executor<'_> {
         entry: &'static CommandEntry,
         frame: &Frame,
     ) -> Result<Next, Value> {
-        self.session.write_scope.include(write_scope(entry));
+        self.session.writes.record_command(entry);
 
         if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) {
             self.queue(entry, frame)?;
@@ -426,16 +426,4 @@ impl Executor<'_> {
 fn fits_one_transaction(deletes: &[Command]) -> bool {
     let bytes: usize = deletes.iter().filter_map(Command::key).map(|key| key.user_key().len()).sum();
     deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
-}
-
-/// Returns the namespaces that a command may write to, for `WAITAOF`. Every data command counts as a write,
-/// which saves searching its flags.
-fn write_scope(entry: &CommandEntry) -> WriteScope {
-    match entry.kind {
-        CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,
-        CommandKind::Data(_) => WriteScope::Selected,
-        CommandKind::Server(ServerCommand::Eval(_)) => WriteScope::Any,
-        CommandKind::Server(_) if entry.spec.has(Property::WritesAnyKey) => WriteScope::Selected,
-        CommandKind::Server(_) => WriteScope::None,
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! A large reply must neither stall the event loop nor be copied as a whole. It is therefore built on
 //! another thread and encoded in pieces. If it is the last reply of its run, the rest may be left in
-//! `Session::large_reply`, from which the connection sends it as the client reads.
+//! `Replies::rest`, from which the connection sends it as the client reads.
 
 use bytes::BytesMut;
 use quorate_api::error::Result;
@@ -15,7 +15,6 @@ use quorate_primitives::limits::HEAVY_STRING_BYTES;
 use super::Executor;
 use crate::large_reply::LargeReply;
 use crate::reply::{BuildCost, read_reply};
-use crate::session::ReplyMode;
 use crate::waiting;
 
 /// Returns whether a reply of `bytes` is encoded in pieces.
@@ -37,7 +36,7 @@ impl Executor<'_> {
     }
 
     /// Writes the reply to a read that is slow to build, or that has missed and must acquire the fill lease
-    /// (the exclusive right to load the key) that `fill` describes. If this leaves a `large_reply` in the
+    /// (the exclusive right to load the key) that `fill` describes. If this leaves part of it in the
     /// session, or blocks the session, the caller must write no later reply. `row` is the command's index
     /// in the command table.
     pub(super) async fn send_slow_read(
@@ -76,8 +75,7 @@ impl Executor<'_> {
         self.send_reply(reply, true, out).await;
     }
 
-    /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session as
-    /// `large_reply`.
+    /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session.
     pub(super) async fn send_reply(&mut self, reply: Value, is_last: bool, out: &mut BytesMut) {
         let bytes = reply.bytes();
         if is_large(&reply, bytes) {
@@ -91,19 +89,19 @@ impl Executor<'_> {
     /// Writes a reply of `bytes` that is not large. Nothing is written if charging it to the client memory
     /// limit gets the client disconnected.
     pub(super) fn write_small(&mut self, reply: &Value, bytes: usize, out: &mut BytesMut) {
-        if self.session.reply_mode != ReplyMode::On || self.session.reserve_output(out.len() + bytes) {
+        if !self.session.replies.are_on() || self.session.reserve_output(out.len() + bytes) {
             self.session.write_reply(reply, out);
         }
     }
 
     async fn send_large(&mut self, mut reply: LargeReply, is_last: bool, out: &mut BytesMut) {
         // `CLIENT REPLY` has disabled this reply. `write_reply` discards it, so a placeholder suffices.
-        if self.session.reply_mode != ReplyMode::On {
+        if !self.session.replies.are_on() {
             return self.session.write_reply(&Value::Null, out);
         }
         // The replies of a client that uses `CLIENT TRACKING` are not streamed. Its invalidations are
         // written before and after the replies of a run, and must not wait for the client to read.
-        let may_stream = is_last && self.session.streams_replies && self.session.tracking.is_none();
+        let may_stream = is_last && self.session.replies.may_stream && self.session.tracking.is_none();
         let start = out.len();
 
         // The loop also ends if the client is disconnected for exceeding the client memory limit.
@@ -117,7 +115,7 @@ impl Executor<'_> {
                 }
             }
             if may_stream {
-                self.session.large_reply = Some(Box::new(reply));
+                self.session.replies.rest = Some(Box::new(reply));
                 return;
             }
         }

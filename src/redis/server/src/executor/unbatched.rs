@@ -33,7 +33,6 @@ use crate::command_table::{CommandEntry, CommandKind};
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
 use crate::server::ServerCommand;
-use crate::session::GroupFilter;
 use crate::{command_table, keyspace, server, waiting};
 
 impl Executor<'_> {
@@ -48,7 +47,7 @@ impl Executor<'_> {
     ) -> usize {
         let frame = &frames[0];
         if row.is_some_and(|row| may_write(&command_table::all()[row])) {
-            self.session.written_groups = GroupFilter::ALL;
+            self.session.writes.include_all_groups();
         }
 
         let audit = self.begin_audit(row.map(|row| &command_table::all()[row]), frame);

@@ -111,10 +111,7 @@ fn set_reply_mode(call: &mut Call<'_>, mode: &[u8]) -> Option<Value> {
         mode if is_keyword(mode, "skip") => ReplyMode::SkipNext,
         _ => return Some(Value::err("syntax error")),
     };
-    // As in Redis, `SKIP` has no effect while replies are off.
-    if (call.session.reply_mode, replies) != (ReplyMode::Off, ReplyMode::SkipNext) {
-        call.session.reply_mode = replies;
-    }
+    call.session.replies.set_mode(replies);
     (replies == ReplyMode::On).then_some(Value::OK)
 }
 

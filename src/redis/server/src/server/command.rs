@@ -66,7 +66,7 @@ impl ConstantReply {
 
 pub(super) fn run(call: &Call<'_>) -> Value {
     // Only a connection can take a reply that is already encoded. A script converts it to Lua values.
-    let protocol = call.session.streams_replies.then_some(call.session.protocol);
+    let protocol = call.session.replies.may_stream.then_some(call.session.protocol);
     let every = || ALL_DETAILS.reply(protocol);
     let Some((subcommand, arguments)) = call.arguments.split_first() else {
         // Clients of Redis Cluster request the table when they start, to find the keys in their commands.

@@ -50,7 +50,7 @@ pub(super) fn quit(call: &mut Call<'_>) -> Value {
 }
 
 pub(super) fn reset(call: &mut Call<'_>) -> Value {
-    call.session.reset();
+    call.session.reset(&call.shared.config);
     Value::Simple("RESET")
 }
 

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{Call, number};
 use crate::blocking::{Awaited, BlockedCommand};
-use crate::session::WriteScope;
 
 /// The arguments of `WAIT`.
 struct WaitOptions {
@@ -59,15 +58,15 @@ pub(super) async fn in_transaction(call: &mut Call<'_>) -> Value {
 /// Returns the options and the current count, or else the command's reply.
 async fn count_followers(call: &mut Call<'_>) -> Result<(WaitOptions, FollowerCount), Value> {
     let options = WaitOptions::parse(call)?;
-    call.session.uses_wait = true;
+    call.session.writes.uses_wait = true;
     // An asynchronously acknowledged write may have been lost since, so no replica is known to have it.
-    if call.session.has_async_write {
+    if call.session.writes.has_async_write {
         return Err(Value::Int(0));
     }
-    let written = call.session.written_groups;
+    let written = call.session.writes;
     // Even a very short timeout waits for this first count, which would otherwise miss followers that have
     // the writes.
-    let count = call.node.count_followers(|group| written.may_contain(group)).await;
+    let count = call.node.count_followers(|group| written.may_include(group)).await;
     Ok((options, count))
 }
 
@@ -84,11 +83,11 @@ pub(super) async fn wait_aof(call: &mut Call<'_>) -> Value {
         (_, _, None) => Value::err("timeout is not an integer or out of range"),
         (_, _, Some(..0)) => Value::err("timeout is negative"),
         _ => {
-            let namespace = (call.session.write_scope != WriteScope::Any).then_some(call.session.namespace);
-            let is_synced = !call.session.has_async_write && call.node.syncs_writes(namespace);
-            let written = call.session.written_groups;
+            let written = call.session.writes;
+            let namespace = written.are_in_selected_namespace().then_some(call.session.namespace);
+            let is_synced = !written.has_async_write && call.node.syncs_writes(namespace);
             let counts = if is_synced {
-                [1, call.node.count_followers(|group| written.may_contain(group)).await.in_majority()]
+                [1, call.node.count_followers(|group| written.may_include(group)).await.in_majority()]
             } else {
                 [0, 0]
             };
