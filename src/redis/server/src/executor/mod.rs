@@ -14,14 +14,15 @@
 //! *read-through loader*, if the namespace has one, fetches missing keys from the *origin*, the database
 //! behind the cache.
 
+mod observers;
 mod pop;
 mod prepare;
+mod rate_limit;
 mod read_through;
 mod run;
 mod script_batch;
 mod send_reply;
 mod series;
-mod slow_request;
 mod tracking_invalidations;
 mod unbatched;
 
@@ -50,14 +51,14 @@ use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Reply};
 use quorate_state::map::ValuePart;
 use quorate_telemetry::trace;
-use quorate_telemetry::trace::{Protocol, RequestTrace};
 use tokio::time::Instant;
-use tracing::{Instrument as _, Span};
+use tracing::Instrument as _;
 
+use self::observers::Observers;
 use self::prepare::{Alone, Next};
 use self::run::{CommandRun, Step};
 use self::send_reply::is_large;
-use self::slow_request::RunStart;
+use self::tracking_invalidations::TrackedRun;
 use crate::classify::ExecutionMode;
 use crate::limits::{RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES};
 use crate::reply::{BuildCost, read_reply, write_reply};
@@ -67,6 +68,9 @@ use crate::{RespShared, acl, command_table, transaction};
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
 /// of the next command to execute. The caller provides the [`trace::scope`].
+///
+/// The rate limit, the observers and client tracking each wrap the execution with a step before it and one
+/// after it. They are not nested futures, because each of those would add to the cost of every poll.
 pub(crate) async fn execute_run(
     shared: &RespShared,
     session: &mut Session,
@@ -85,25 +89,9 @@ pub(crate) async fn execute_run(
         return at + 1;
     };
 
-    // The sequence number of the run's first command on this connection.
-    let first = session.commands + 1;
-    let client = session.client.id;
     let context = session.context(node.namespaces().databases());
-    let mut caller = acl::caller(node.authenticator(), session, context.wall_ms);
-    let is_authenticated = caller.is_ok();
-
-    // Above its user's rate limit, `CACHE.ONCE` is not executed, but it still gets a stored result.
-    let mut frames = frames;
-    let mut throttled_for_ms = None;
-    if let Err(Denied::Throttled { retry_after_ms }) = caller
-        && session.queue.is_none()
-        && name_of(&frames[at]) == "cache.once"
-    {
-        caller = acl::current(node.authenticator(), session, context.wall_ms);
-        throttled_for_ms = Some(retry_after_ms);
-        frames = &frames[..=at];
-    }
-
+    let (caller, throttled_for_ms) = rate_limit::admit(node, session, &frames[at], context.wall_ms);
+    let is_authenticated = caller.is_ok() && throttled_for_ms.is_none();
     // A client that protected mode refuses receives one error with the reason, and is then
     // disconnected.
     session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
@@ -111,17 +99,12 @@ pub(crate) async fn execute_run(
         session.write_queued_messages(&shared.broker, out);
     }
 
-    let start = RunStart::new(session, &frames[at]);
-    let replies_at = out.len();
-    frames = &frames[..frames.len().min(at + session.run_limits.commands_max)];
-    let mut caching = None;
-    if let Some(tracking) = &mut session.tracking {
-        caching = tracking.caching;
-        let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
-        frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
-    }
+    let commands_max = if throttled_for_ms.is_some() { 1 } else { session.run_limits.commands_max };
+    let frames = &frames[..frames.len().min(at + commands_max)];
+    let observers = Observers::begin(session, &frames[at], started_ns, is_authenticated);
+    let (tracked, frames) = TrackedRun::begin(session, frames, at, out);
 
-    let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
+    let span = trace::enabled().then(|| observers.start_trace(session, &frames[at]));
     let deadline = Instant::now() + node.request_timeout();
     let mut executor = Executor {
         shared,
@@ -142,69 +125,19 @@ pub(crate) async fn execute_run(
     session.decoded_charge.set(0);
     let stats = trace::end_request();
 
-    // `CLIENT CACHING` applies to every attempt of a blocked command, because the last one reads the value.
-    if let Some(tracking) = session.tracking.as_mut().filter(|_| next == at) {
-        tracking.caching = caching;
-    }
-    if session.tracking.is_some() {
-        Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
-    }
-
-    session.run_limits.record_run(next - at);
-    session.commands += (next - at) as u64;
-    if is_authenticated && let Some(caller) = &session.caller {
-        node.authenticator().spend(caller, next - at, clock::boot_ns);
-    }
-
-    let elapsed = clock::since(started_ns);
-    shared.metrics.record_latency((next - at) as u64, elapsed);
-    node.record_latency(Protocol::Resp, &stats, elapsed);
-
     // A command that blocks is attempted in several runs, and completes only in the last one.
     let completed = &frames[at..next];
-    if shared.broker.monitors.is_active() {
-        let context = Context { namespace: start.namespace, ..context };
-        crate::monitor::report(
-            &shared.broker.monitors,
-            completed,
-            context,
-            session.client.addr,
-            is_authenticated,
-        );
+    if session.tracking.is_some() {
+        Box::pin(tracked.end(shared, node, session, completed, out)).await;
     }
-
-    let took = elapsed.saturating_sub(stats.timings.blocked);
-    shared.latency_spikes.observe(took);
-    if !completed.is_empty() && (session.replies.rest.is_some() || node.slow_log().is_slow(took)) {
-        let request = start.describe(completed, &session.client, request_id(client, first), &stats);
-        if session.replies.rest.is_some() {
-            session.replies.streamed_request = Some(Box::new((request, took)));
-        } else {
-            node.slow_log().record(request, took);
-        }
+    session.run_limits.record_run(completed.len());
+    session.commands += completed.len() as u64;
+    if is_authenticated {
+        rate_limit::spend(node, session, completed.len());
     }
-
+    observers.end(shared, node, session, completed, &context, &stats);
     next
 }
-
-fn start_trace(frame: &Frame, client: u64, command: u64) -> Span {
-    let traced = RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None);
-    let span = traced.span().clone();
-    trace::set_trace(traced);
-    span
-}
-
-/// Returns a request id made of the connection's id and the command's sequence number, both starting at 1.
-fn request_id(client: u64, command: u64) -> String {
-    format!("resp-{client}-{command}")
-}
-
-fn name_of(frame: &Frame) -> &'static str {
-    command_table::find(&frame[0]).map_or(UNKNOWN, |entry| entry.spec.name)
-}
-
-/// The name under which traces and the slow log show an unknown command.
-const UNKNOWN: &str = "unknown";
 
 struct Executor<'a> {
     shared: &'a RespShared,

@@ -7,6 +7,7 @@ use std::task::Poll;
 
 use futures_util::future::join_all;
 use quorate_cluster::testing::TestCluster;
+use quorate_telemetry::trace::Protocol;
 
 use super::*;
 use crate::Resp;
