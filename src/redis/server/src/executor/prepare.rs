@@ -14,8 +14,7 @@ use quorate_commands::planners::args::small_integer;
 use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_primitives::key::NamespaceId;
-use quorate_state::command::Command;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::map::ValuePart;
 
 use super::Executor;
@@ -23,9 +22,7 @@ use super::run::{CommandRun, Step};
 use crate::audit::{Action, RequestAudit};
 use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
 use crate::command_table::{CommandEntry, CommandKind};
-use crate::limits::{
-    ATOMIC_DELETE_BYTES_MAX, ATOMIC_DELETE_KEYS_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX,
-};
+use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::reply::{unknown_command, unknown_subcommand};
 use crate::server::ServerCommand;
 use crate::session::ListenerKind;
@@ -310,6 +307,7 @@ impl Executor<'_> {
         Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
     }
 
+    /// Plans a data command, and adds its plan to the run if it can join.
     fn add_data(
         &mut self,
         run: &mut CommandRun,
@@ -334,15 +332,8 @@ impl Executor<'_> {
             mode = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
-        // Each attempt of a blocked command is planned anew, but its wait must not start again.
-        if let Ok(Plan::Wait(plan)) = &mut planned
-            && let Some(blocked) = self.session.blocked.take()
-        {
-            *plan.wait_mut() = blocked.remaining_wait()?;
-            // The attempt for a lock takes over the command's place in the lock's queue.
-            if let WaitPlan::Lock(..) = plan {
-                self.session.blocked = Some(blocked);
-            }
+        if let Ok(Plan::Wait(plan)) = &mut planned {
+            self.resume_wait(plan)?;
         }
 
         match planned {
@@ -356,63 +347,21 @@ impl Executor<'_> {
             {
                 run.push_logged_count(row, key.clone());
             }
-            Ok(Plan::Read { ref reads, .. })
-                if mode == ExecutionMode::Shared
-                    && !run.writes.is_empty()
-                    && !run.reserve_logged_reads(node, reads) =>
-            {
-                return Ok(Next::End);
-            }
-            // A read of keys in several groups can join the run only if it goes through the log, or if the
-            // origin (the database behind the cache) has served keys in place of an unavailable group.
-            // Otherwise it is executed alone, to get a consistent snapshot.
             Ok(Plan::Read { ref mut reads, builder })
-                if mode == ExecutionMode::Shared
-                    && (reads.len() == 1
-                        || !run.writes.is_empty()
-                        || self.has_bypassed()
-                        || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
+                if mode == ExecutionMode::Shared && !self.needs_own_snapshot(run, reads) =>
             {
-                run.is_read_only |= !run.is_next_loggable;
+                if !run.reserve_logged_reads(node, reads) {
+                    return Ok(Next::End);
+                }
                 run.push_read(row, reads, self.session.read_consistency(), builder);
             }
-            // `CACHE.GET` with `FILL` joins the run as a read. If it misses, the run ends there, so no
-            // write may follow it.
             Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {
-                // If the key is probably missing, end the run now. The reads after a miss would be
-                // repeated, and count twice towards the rate limit.
-                let read = self.read(fill.key.clone(), ValuePart::Full);
-                let is_missing = run.capacity > 1 && node.estimate_read_bytes(&read.key, &read.part) == 0;
-                if is_missing && run.may_mix && fill.wait.is_zero() {
-                    return Ok(Next::Alone(Alone::Fill(command, Box::new(fill))));
-                }
-
-                run.is_read_only = true;
-                run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
-                run.reads.push(read);
-                return Ok(if is_missing { Next::End } else { Next::Continue });
+                return Ok(self.add_fill(run, row, command, fill));
             }
             Ok(Plan::Write { commands, builder })
                 if matches!(mode, ExecutionMode::Shared | ExecutionMode::Conditional) =>
             {
-                if run.is_read_only || !run.reserve_earlier_reads(node) {
-                    return Ok(Next::End);
-                }
-                if commands.len() == 1 {
-                    run.needs_replies |= !spec.has(Property::AsyncAck);
-                    run.push_write(row, Step::Write(1, builder), commands);
-                } else if run.may_mix && commands.len() <= RESP_RUN_TXN_COMMANDS_MAX {
-                    run.push_atomic_write(row, commands, builder);
-                } else {
-                    if !run.steps.is_empty() {
-                        return Ok(Next::End);
-                    }
-                    if fits_one_transaction(&commands) {
-                        run.push_atomic_write(row, commands, builder);
-                    } else {
-                        run.needs_replies = true;
-                        run.push_write(row, Step::Write(commands.len(), builder), commands);
-                    }
+                if !run.add_write(node, row, spec, commands, builder) {
                     return Ok(Next::End);
                 }
             }
@@ -420,10 +369,48 @@ impl Executor<'_> {
         }
         Ok(Next::Continue)
     }
-}
 
-/// Returns whether the store commands of a `DEL` are few and small enough to be applied atomically.
-fn fits_one_transaction(deletes: &[Command]) -> bool {
-    let bytes: usize = deletes.iter().filter_map(Command::key).map(|key| key.user_key().len()).sum();
-    deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
+    /// Each attempt of a blocked command is planned anew, but its wait must not start again.
+    fn resume_wait(&mut self, plan: &mut WaitPlan) -> Result<(), Value> {
+        let Some(blocked) = self.session.blocked.take() else { return Ok(()) };
+        *plan.wait_mut() = blocked.remaining_wait()?;
+        // The attempt for a lock takes over the command's place in the lock's queue.
+        if let WaitPlan::Lock(..) = plan {
+            self.session.blocked = Some(blocked);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a read must be executed alone, to get a consistent snapshot. A read of keys in several
+    /// groups can join the run only if it goes through the log, or if the origin (the database behind the
+    /// cache) has served keys in place of an unavailable group.
+    #[inline(always)]
+    fn needs_own_snapshot(&self, run: &CommandRun, reads: &[(Key, ValuePart)]) -> bool {
+        reads.len() != 1
+            && run.writes.is_empty()
+            && !self.has_bypassed()
+            && self.node.spans_groups(reads.iter().map(|(key, _)| key))
+    }
+
+    /// Adds a `CACHE.GET` with `FILL` as a read. If it misses, the run ends there, so no write may follow it.
+    fn add_fill(
+        &self,
+        run: &mut CommandRun,
+        row: Option<usize>,
+        command: &'static DataCommand,
+        fill: FillPlan,
+    ) -> Next {
+        // If the key is probably missing, end the run now. The reads after a miss would be repeated, and
+        // count twice towards the rate limit.
+        let read = self.read(fill.key.clone(), ValuePart::Full);
+        let is_missing = run.capacity > 1 && self.node.estimate_read_bytes(&read.key, &read.part) == 0;
+        if is_missing && run.may_mix && fill.wait.is_zero() {
+            return Next::Alone(Alone::Fill(command, Box::new(fill)));
+        }
+
+        run.is_read_only = true;
+        run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
+        run.reads.push(read);
+        if is_missing { Next::End } else { Next::Continue }
+    }
 }

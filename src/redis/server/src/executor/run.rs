@@ -15,6 +15,7 @@ use std::mem::take;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::planners::hyperloglog::logged_count;
+use quorate_commands::planners::spec::{Property, Spec};
 use quorate_commands::protocol::Value;
 use quorate_node::{Consistency, Read};
 use quorate_primitives::Few;
@@ -24,8 +25,8 @@ use quorate_state::map::ValuePart;
 
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
-    RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
-    RESP_RUN_WRITE_BYTES_MAX,
+    ATOMIC_DELETE_BYTES_MAX, ATOMIC_DELETE_KEYS_MAX, RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX,
+    RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_RUN_WRITE_BYTES_MAX,
 };
 use crate::server::ServerCommand;
 use crate::transaction::{BatchedExec, spans_slots};
@@ -118,10 +119,11 @@ impl CommandRun {
         self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX || self.txns >= RESP_BATCH_TXNS_MAX
     }
 
-    /// Accounts for reads that follow a write. Returns `false` if the run must end before them.
+    /// Accounts for reads if they follow a write. Returns `false` if the run must end before them.
+    #[inline(always)]
     pub(super) fn reserve_logged_reads(&mut self, node: &ClusterNode, reads: &[(Key, ValuePart)]) -> bool {
         let sizes = reads.iter().map(|(key, part)| node.estimate_read_bytes(key, part));
-        self.is_next_loggable && reserve(&mut self.read_bytes, sizes)
+        self.writes.is_empty() || self.is_next_loggable && reserve(&mut self.read_bytes, sizes)
     }
 
     /// Accounts for the run's earlier reads, which become logged reads when its first write is added.
@@ -155,6 +157,7 @@ impl CommandRun {
         consistency: Consistency,
         builder: ReadReplyBuilder,
     ) {
+        self.is_read_only |= !self.is_next_loggable;
         self.push_step(row, Step::Read(reads.len(), builder, None));
         if self.writes.is_empty() {
             let capacity = self.capacity.max(reads.len());
@@ -175,6 +178,40 @@ impl CommandRun {
         self.needs_replies = true;
     }
 
+    /// Appends the store commands of one Redis command if they can join. Returns `false` if the run ends,
+    /// with or without them.
+    #[inline(always)]
+    pub(super) fn add_write(
+        &mut self,
+        node: &ClusterNode,
+        row: Option<usize>,
+        spec: &Spec,
+        writes: Few<Command>,
+        builder: WriteReplyBuilder,
+    ) -> bool {
+        if self.is_read_only || !self.reserve_earlier_reads(node) {
+            return false;
+        }
+        if writes.len() == 1 {
+            self.needs_replies |= !spec.has(Property::AsyncAck);
+            self.push_write(row, Step::Write(1, builder), writes);
+            return true;
+        }
+
+        let shares_run = self.may_mix && writes.len() <= RESP_RUN_TXN_COMMANDS_MAX;
+        if !shares_run && !self.steps.is_empty() {
+            return false;
+        }
+        self.needs_replies = true;
+        if shares_run || fits_one_transaction(&writes) {
+            let txn = Command::Txn(Txn::new(Vec::new(), writes.into_vec()));
+            self.push_write(row, Step::Write(1, builder.for_transaction()), Few::from([txn]));
+        } else {
+            self.push_write(row, Step::Write(writes.len(), builder), writes);
+        }
+        shares_run
+    }
+
     /// Appends a step that writes. The reads before the first write become logged reads.
     pub(super) fn push_write(&mut self, row: Option<usize>, step: Step, writes: Few<Command>) {
         if !self.reads.is_empty() {
@@ -190,18 +227,6 @@ impl CommandRun {
         for write in writes {
             self.push_command(write);
         }
-    }
-
-    /// Appends a write with several store commands, such as `DEL a b`, as one transaction.
-    pub(super) fn push_atomic_write(
-        &mut self,
-        row: Option<usize>,
-        writes: Few<Command>,
-        builder: WriteReplyBuilder,
-    ) {
-        self.needs_replies = true;
-        let txn = Command::Txn(Txn::new(Vec::new(), writes.into_vec()));
-        self.push_write(row, Step::Write(1, builder.for_transaction()), Few::from([txn]));
     }
 
     fn push_command(&mut self, command: Command) {
@@ -226,6 +251,12 @@ impl CommandRun {
         });
         starts.nth(index).expect("each step of a run that can stop has one write")
     }
+}
+
+/// Returns whether the store commands of a `DEL` are few and small enough to be applied atomically.
+fn fits_one_transaction(deletes: &[Command]) -> bool {
+    let bytes: usize = deletes.iter().filter_map(Command::key).map(|key| key.user_key().len()).sum();
+    deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
 }
 
 /// Adds the sizes of values to `total`, unless one of them or the sum is too large for the log.
