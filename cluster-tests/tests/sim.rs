@@ -331,6 +331,11 @@ fn leader_with_a_stalled_disk_forwards_the_requests_of_its_clients() {
 }
 
 #[test]
+fn late_commands_do_not_undo_newer_writes() {
+    assert_valid(Profile::LateCommands, 0..1);
+}
+
+#[test]
 fn interrupted_sweep_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let resume = dir.path().join("done");

@@ -208,6 +208,8 @@ pub enum Scenario {
     LostQuorum,
     /// The disk of a leader stops responding.
     StalledDisk,
+    /// A node returns from a partition, and then receives the commands of clients that have moved on.
+    LateCommands,
 }
 
 /// The parameters of one simulation, derived from its seed.

@@ -137,6 +137,9 @@ pub enum Profile {
     LostQuorum,
     /// Scenario: the disk of a leader stops responding.
     StalledDisk,
+    /// Scenario: a node returns from a partition, and then receives the commands of clients that have moved
+    /// on.
+    LateCommands,
     /// Any faults, on five nodes with three replicas of each group. With even seeds, some groups finally lose
     /// their quorum.
     FiveNodes,
@@ -194,6 +197,7 @@ impl Profile {
             Self::ContendedCrash => "contended-crash",
             Self::LostQuorum => "lost-quorum",
             Self::StalledDisk => "stalled-disk",
+            Self::LateCommands => "late-commands",
             Self::FiveNodes => "five-nodes",
         }
     }
@@ -308,6 +312,7 @@ impl Plan {
             }
             Profile::LostQuorum => measured(Scenario::LostQuorum),
             Profile::StalledDisk => Self { nodes: 3, groups: 3, ..measured(Scenario::StalledDisk) },
+            Profile::LateCommands => Self { nodes: 3, groups: 3, ..measured(Scenario::LateCommands) },
 
             Profile::FiveNodes => {
                 let loses_groups = seed.0.is_multiple_of(2);

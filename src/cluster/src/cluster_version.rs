@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{NodeState, NodeView, VersionHold};
+use quorate_node::Requesters;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
@@ -90,7 +91,7 @@ impl VersionRise {
             let catch_up = |latest: &mut ClusterMetadata| {
                 latest.cluster_version = latest.cluster_version.max(reached);
             };
-            return self.metadata.modify(catch_up).await;
+            return self.metadata.modify(Requesters::NONE, catch_up).await;
         }
 
         let version = self.storage.own_config.cluster_version_max;
@@ -113,7 +114,7 @@ impl VersionRise {
             latest.cluster_version = latest.cluster_version.max(version);
             Ok(MetadataChange::write_if(may_rise, may_rise))
         };
-        if self.metadata.update(rise).await? {
+        if self.metadata.update(Requesters::NONE, rise).await? {
             tracing::info!(%version, "raised the cluster version; older builds are refused from now on");
         }
         Ok(())

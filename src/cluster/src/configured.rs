@@ -14,10 +14,10 @@ use quorate_config::load::Origin;
 use quorate_config::namespace::EvictionPolicy;
 use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_config::settings::Setting;
-use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::Configured;
+use quorate_node::{Node, Requesters};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use tokio::time::sleep;
 
@@ -68,7 +68,7 @@ async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configu
             let kept = apply(metadata, config, &changed, previous);
             Ok(MetadataChange::write_if(*metadata != before, kept))
         };
-        for setting in node.metadata_store().update(change).await? {
+        for setting in node.metadata_store().update(Requesters::NONE, change).await? {
             tracing::warn!(
                 setting,
                 "this setting has changed in the configuration, but the cluster has another value, which stays; change \

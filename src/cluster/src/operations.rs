@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{Operation, OperationKind, OperationState};
+use quorate_node::Requesters;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
@@ -91,7 +92,7 @@ impl Operations {
     }
 
     pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
-        self.metadata.modify(|metadata| metadata.record(operation.clone())).await
+        self.metadata.modify(Requesters::NONE, |metadata| metadata.record(operation.clone())).await
     }
 
     /// Runs `work` while periodically refreshing the operation's record, so that it is not considered
@@ -116,7 +117,7 @@ impl Operations {
     /// longer running, for example because it was cancelled.
     pub(crate) async fn refresh(&self, id: &str, update: impl Fn(&mut Operation)) -> Result<bool> {
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 if !metadata.is_running(id) {
                     return Ok(MetadataChange::Keep(false));
                 }
@@ -136,7 +137,7 @@ impl Operations {
     /// applied. Otherwise as for [`MetadataStore::update`].
     pub async fn cancel(&self, id: &str) -> Result<Operation> {
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
                 let operation = found.ok_or_else(|| unknown_operation(id))?;
                 if operation.state != OperationState::Running
@@ -182,7 +183,9 @@ impl Operations {
             return Ok(());
         }
         self.metadata
-            .update(|metadata| Ok(MetadataChange::write_if(metadata.fail_abandoned(&abandoned), ())))
+            .update(Requesters::NONE, |metadata| {
+                Ok(MetadataChange::write_if(metadata.fail_abandoned(&abandoned), ()))
+            })
             .await
     }
 

@@ -14,12 +14,12 @@ use quorate_api::health::named;
 use quorate_api::types::{
     MoveKind, MoveView, Operation, OperationKind, OperationState, RebalanceSettings, RebalanceView,
 };
-use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use quorate_node::storage::Storage;
+use quorate_node::{Node, Requesters};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::time::UnixTime;
@@ -177,7 +177,7 @@ impl Rebalancer {
             let size = |metadata: &mut ClusterMetadata| {
                 metadata.size_for(nodes, groups_for(nodes, metadata.replication_factor));
             };
-            return self.metadata.modify(size).await.map(|()| REBALANCE_INTERVAL);
+            return self.metadata.modify(Requesters::NONE, size).await.map(|()| REBALANCE_INTERVAL);
         }
 
         // New groups go directly to the empty nodes, which copies less than moving the existing replicas
@@ -291,7 +291,7 @@ impl Rebalancer {
 
     async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let Some(group) = abandoned_group(metadata, placement) else {
                     return Ok(MetadataChange::Keep(()));
                 };
@@ -534,7 +534,7 @@ impl Rebalancer {
         let usable = if drained { self.usable_nodes().await } else { BTreeSet::new() };
 
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 if !metadata.nodes.contains_key(&node) {
                     return Err(unknown_node(node));
                 }
@@ -590,7 +590,7 @@ impl Rebalancer {
         };
 
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let before = metadata.clone();
                 if let Some(factor) = settings.replication_factor {
                     set_replication_factor(metadata, factor)?;

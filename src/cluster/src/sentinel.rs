@@ -18,7 +18,7 @@ use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
-use quorate_node::{Node, RespBridge};
+use quorate_node::{Node, Requesters, RespBridge};
 use quorate_primitives::NodeId;
 use quorate_transport::peer::PeerState;
 use serde::{Deserialize, Serialize};
@@ -277,7 +277,7 @@ impl Sentinel {
         }
         let Some(successor) = self.choose_successor(&seen).await else { return Ok(false) };
 
-        let updated = self.metadata.update(|metadata| {
+        let updated = self.metadata.update(Requesters::NONE, |metadata| {
             if metadata.sentinel_epoch != seen.sentinel_epoch {
                 return Ok(MetadataChange::Keep(true));
             }

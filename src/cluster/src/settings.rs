@@ -13,10 +13,10 @@ use quorate_config::online::{
     self, EVICTION_POLICY, IDEMPOTENCY_MEMORY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges,
 };
 use quorate_config::settings::Setting;
-use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::metadata::ClusterMetadata;
+use quorate_node::{Node, RequestContext};
 use quorate_primitives::NodeId;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use tokio::time::Instant;
@@ -168,9 +168,9 @@ impl Settings {
         &self,
         changes: &SettingChanges,
         tiny_memory: TinyMemory,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
-        self.commit(self.validate(changes, tiny_memory).await?, deadline).await
+        self.commit(self.validate(changes, tiny_memory).await?, context).await
     }
 
     /// Checks changes without making them, for a caller that has other changes to make first.
@@ -208,7 +208,7 @@ impl Settings {
     ///
     /// # Errors
     /// If the meta group cannot record the changes or a group lacks them, possibly with an unknown outcome.
-    pub async fn commit(&self, validated: ValidatedChanges, deadline: Instant) -> Result<()> {
+    pub async fn commit(&self, validated: ValidatedChanges, context: RequestContext<'_>) -> Result<()> {
         let store = self.node.metadata_store();
         let changes_anything = |metadata: &mut ClusterMetadata| {
             let before = metadata.clone();
@@ -217,9 +217,13 @@ impl Settings {
             }
             *metadata != before
         };
-        store.update(|metadata| Ok(MetadataChange::write_if(changes_anything(metadata), ()))).await?;
+        store
+            .update(context.requesters, |metadata| {
+                Ok(MetadataChange::write_if(changes_anything(metadata), ()))
+            })
+            .await?;
         if validated.0.iter().any(|change| matches!(change, Change::Eviction(_) | Change::Events(_))) {
-            return self.node.namespaces().complete_changes(deadline).await;
+            return self.node.namespaces().complete_changes(context.deadline).await;
         }
         store.refresh().await.map_err(partly_applied)?;
         Ok(())

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_group::Batch;
+use quorate_node::RequestContext;
 use quorate_node::limits::CLOCK_SKEW_MS_MAX;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
@@ -29,6 +30,8 @@ fn log_time(requests: &Arc<Requests>, group: GroupId) {
     let writer = requests.writer.clone();
     task::spawn(async move {
         // After a failure, the next check tries again.
-        let _ = writer.write_group(group, batch, Instant::now() + RECONCILE_INTERVAL).await;
+        let _ = writer
+            .write_group(group, batch, RequestContext::internal(Instant::now() + RECONCILE_INTERVAL))
+            .await;
     });
 }

@@ -20,6 +20,8 @@ use quorate_api::error::ErrorKind::{
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, Denied};
 use quorate_node::deadline::Deadline;
+use quorate_node::metadata::META_GROUP;
+use quorate_node::{RequestContext, Requesters};
 use quorate_primitives::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
@@ -40,6 +42,7 @@ pub(crate) struct Admitted {
     pub(crate) caller: Option<Caller>,
     pub(crate) query: Query,
     pub(crate) deadline: Instant,
+    pub(crate) requesters: Requesters,
     /// `None` if the body is empty. It is shared, so that a handler can read it again when the router
     /// repeats the handler with newer namespace metadata.
     pub(crate) body: Option<Arc<Mutex<Body>>>,
@@ -67,12 +70,18 @@ pub(crate) struct DataRequest {
     pub(crate) caller: Caller,
     pub(crate) query: Query,
     pub(crate) deadline: Instant,
+    pub(crate) requesters: Requesters,
 }
 
 impl DataRequest {
+    pub(crate) fn context(&self) -> RequestContext<'_> {
+        self.requesters.until(self.deadline)
+    }
+
     pub(crate) fn of(parts: &Parts) -> Result<Self> {
-        let Admitted { caller, query, deadline, .. } = Admitted::of(parts)?;
-        Ok(Self { caller: caller.clone().ok_or(Denied::Missing)?, query: query.clone(), deadline: *deadline })
+        let Admitted { caller, query, deadline, requesters, .. } = Admitted::of(parts)?;
+        let caller = caller.clone().ok_or(Denied::Missing)?;
+        Ok(Self { caller, query: query.clone(), deadline: *deadline, requesters: requesters.clone() })
     }
 }
 
@@ -97,9 +106,14 @@ pub(crate) struct AdminRequest {
     pub(crate) caller: Caller,
     pub(crate) query: Query,
     pub(crate) deadline: Instant,
+    pub(crate) requesters: Requesters,
 }
 
 impl AdminRequest {
+    pub(crate) fn context(&self) -> RequestContext<'_> {
+        self.requesters.until(self.deadline)
+    }
+
     /// Runs an admin call until the deadline. On timeout its outcome is unknown: it may continue.
     pub(crate) async fn with_deadline<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let late = |_| Error::unknown(Timeout, "the admin request timed out; it may still take effect");
@@ -110,11 +124,14 @@ impl AdminRequest {
 impl FromRequestParts<AppState> for AdminRequest {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
-        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
+        let DataRequest { caller, query, deadline, requesters } = DataRequest::of(parts)?;
         // `wait` is used only after an operation has started, so an invalid value must be refused here.
         query.wait("wait")?;
-        Ok(Self { caller, query, deadline })
+
+        // An operation continues without its client, so the client is confirmed before it starts.
+        app.node.requests().router.confirm_for(META_GROUP, requesters.until(deadline)).await?;
+        Ok(Self { caller, query, deadline, requesters })
     }
 }
 

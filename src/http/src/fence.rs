@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, HeaderName};
 use quorate_api::error::Result;
 use quorate_auth::{Caller, Denied, KeyAccess};
-use quorate_node::{Fence, Node, lock_key};
+use quorate_node::{Fence, Node, Requesters, lock_key};
 use quorate_primitives::key::Key;
 
 use crate::header_map::find;
@@ -21,6 +21,7 @@ pub(crate) fn parse(
     headers: &HeaderMap,
     caller: &Caller,
     first: &NamespacedKey,
+    requesters: &Requesters,
 ) -> Result<Option<Fence>> {
     let named = find(headers, &FENCE_NAMESPACE);
     let Some(value) = find(headers, &FENCE) else {
@@ -44,7 +45,7 @@ pub(crate) fn parse(
                 || bad_request(format!("X-Quorate-Fence-Namespace is {value:?}, which names no namespace"));
             let decoded = value.to_str().ok().and_then(key_path::decode);
             let namespace = decoded.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(wrong)?;
-            let id = node.namespace(&namespace)?;
+            let id = node.namespace(&namespace, requesters)?;
             (namespace, id)
         }
     };

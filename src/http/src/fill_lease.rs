@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName};
 use quorate_api::error::Result;
 use quorate_auth::{Caller, KeyAccess};
 use quorate_node::errors::invalid_value;
-use quorate_node::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, WriteOk};
+use quorate_node::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, RequestContext, WriteOk};
 use quorate_state::command::{Command, Condition, Delete, Set, Tags};
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub(crate) struct LeaseRequest<'a> {
     pub(crate) node: &'a Node,
     pub(crate) caller: &'a Caller,
     pub(crate) target: &'a NamespacedKey,
-    pub(crate) deadline: Instant,
+    pub(crate) context: RequestContext<'a>,
 }
 
 impl LeaseRequest<'_> {
@@ -75,13 +75,13 @@ impl LeaseRequest<'_> {
     pub(crate) async fn read(&self, read: Read, options: FillOptions) -> Result<(ReadOk, FillLease)> {
         // A fill lease blocks other readers, so it requires write permission.
         self.check_key("cache.get", KeyAccess::BOTH)?;
-        self.node.fill_leases().read_or_fill(read, options, self.deadline).await
+        self.node.fill_leases().read_or_fill(read, options, self.context).await
     }
 
     /// Stores the fetched value, which ends the lease.
     pub(crate) async fn store(&self, set: Set, token: FillToken) -> Result<WriteOk> {
         self.check_command(&Command::Set(set.clone()))?;
-        self.node.fill_leases().write_filled(set, token, self.deadline).await
+        self.node.fill_leases().write_filled(set, token, self.context).await
     }
 
     /// Deletes the key, and records for `ttl_ms` that it is absent at the origin (negative caching).
@@ -93,14 +93,14 @@ impl LeaseRequest<'_> {
     ) -> Result<WriteOk> {
         let key = &self.target.key;
         self.check_command(&Command::Delete(Delete { key: key.clone(), condition: Condition::None }))?;
-        self.node.fill_leases().write_absent(key, ttl_ms, tags, token, self.deadline).await
+        self.node.fill_leases().write_absent(key, ttl_ms, tags, token, self.context).await
     }
 
     /// Restarts the TTL of the lease, or releases it if `ttl_ms` is 0.
     pub(crate) async fn renew(&self, token: FillToken, ttl_ms: u64) -> Result<WriteOk> {
         let ttl = checked_lease_ttl(ttl_ms)?;
         self.check_key(if ttl_ms == 0 { "cache.release" } else { "cache.renew" }, KeyAccess::WRITE)?;
-        self.node.fill_leases().renew(&self.target.key, token, ttl, self.deadline).await
+        self.node.fill_leases().renew(&self.target.key, token, ttl, self.context).await
     }
 
     fn check_key(&self, command: &str, access: KeyAccess) -> Result<()> {

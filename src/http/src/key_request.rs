@@ -15,7 +15,9 @@ use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
 use quorate_node::errors::nothing_written;
-use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, WriteOk};
+use quorate_node::{
+    Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, RequestContext, Requesters, WriteOk,
+};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Tags};
 use quorate_state::map::ValuePart;
@@ -45,7 +47,8 @@ const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
 pub(crate) struct KeyRequest {
     pub(crate) target: NamespacedKey,
     pub(crate) query: Query,
-    pub(crate) deadline: Instant,
+    deadline: Instant,
+    requesters: Requesters,
     caller: Caller,
 }
 
@@ -106,13 +109,18 @@ impl IntoResponse for KeyRejection {
 
 impl KeyRequest {
     fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
-        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let DataRequest { caller, query, deadline, requesters } = DataRequest::of(parts)?;
         let data_path = key_path::parse_request(parts)?;
-        Ok(Self { target: resolve_key(node, data_path.namespace, &data_path.key)?, query, deadline, caller })
+        let target = resolve_key(node, data_path.namespace, &data_path.key, &requesters)?;
+        Ok(Self { target, query, deadline, requesters, caller })
+    }
+
+    fn context(&self) -> RequestContext<'_> {
+        self.requesters.until(self.deadline)
     }
 
     fn lease<'a>(&'a self, app: &'a AppState) -> LeaseRequest<'a> {
-        LeaseRequest { node: &app.node, caller: &self.caller, target: &self.target, deadline: self.deadline }
+        LeaseRequest { node: &app.node, caller: &self.caller, target: &self.target, context: self.context() }
     }
 
     fn declare(route: HttpRoute) -> HttpRoute {
@@ -178,7 +186,7 @@ impl FromRequestParts<AppState> for KeyWrite {
             let denied = Denied::Forbidden("this user may not write this key".into());
             return Err(in_namespace(&target.namespace)(denied).into());
         }
-        let fence = fence::parse(&app.node, &parts.headers, caller, target)?;
+        let fence = fence::parse(&app.node, &parts.headers, caller, target, &request.requesters)?;
         let fill = fill_lease::parse_fill_token(&parts.headers)?;
         let idempotency = Idempotency::parse(parts, caller)?;
         let condition = etag::put_condition(&parts.headers)?;
@@ -210,7 +218,7 @@ impl KeyWrite {
             return Box::pin(self.write_with_fill_token(app, operation, token)).await;
         }
 
-        let KeyRequest { target, caller, deadline, .. } = &self.request;
+        let KeyRequest { target, caller, .. } = &self.request;
         let sent = operation.command(target.key.clone(), self.condition);
         let command = with_tags(sent.clone(), self.kept_tags.as_ref());
         caller.check_command(&command).map_err(in_namespace(&target.namespace))?;
@@ -219,7 +227,7 @@ impl KeyWrite {
             digest.add(&self.kept_tags.is_some());
             digest.add_command(target, &sent);
         });
-        respond_to_write(target, &sent, &app.node.write(write, *deadline).await?)
+        respond_to_write(target, &sent, &app.node.write(write, self.request.context()).await?)
     }
 
     /// Makes a `Set` keep the tags of the entry that it replaces. The condition guarantees that they do not
@@ -231,7 +239,7 @@ impl KeyWrite {
         };
 
         let read = Read::new(self.request.target.key.clone(), Consistency::Linearizable, ValuePart::Metadata);
-        let entry = match app.node.read(read, self.request.deadline).await {
+        let entry = match app.node.read(read, self.request.context()).await {
             // If the version differs, the write will fail its condition, so the tags do not matter.
             Ok(found) => found.entry.filter(|entry| entry.version == version),
             // The write cannot be executed without the tags, but it may have a stored result.
@@ -323,7 +331,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.read_through().has_loader(request.target.key.namespace()) {
         let mut results =
-            app.node.read_through().load(std::slice::from_ref(&request.target.key), request.deadline).await;
+            app.node.read_through().load(std::slice::from_ref(&request.target.key), request.context()).await;
         loaded = results.pop().unwrap_or(Ok(loaded))?;
         if loaded != LoadedKey::Unchanged {
             // A local replica may not have applied the loaded value yet.
@@ -337,10 +345,12 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
     let (mut found, lease) = match fill_request {
         None => match loaded.bypassed() {
             Some(found) => (found, FillLease::Busy),
-            None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
+            None => (app.node.read(read, request.context()).await?, FillLease::Busy),
         },
         Some((fill, wait)) => {
-            LeaseRequest { deadline: request.deadline + wait, ..request.lease(app) }.read(read, fill).await?
+            LeaseRequest { context: request.requesters.until(request.deadline + wait), ..request.lease(app) }
+                .read(read, fill)
+                .await?
         }
     };
 
@@ -359,8 +369,13 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
     }
 }
 
-pub(crate) fn resolve_key(node: &ClusterNode, namespace: String, user_key: &[u8]) -> Result<NamespacedKey> {
-    let number = node.namespace(&namespace)?;
+pub(crate) fn resolve_key(
+    node: &ClusterNode,
+    namespace: String,
+    user_key: &[u8],
+    requesters: &Requesters,
+) -> Result<NamespacedKey> {
+    let number = node.namespace(&namespace, requesters)?;
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
     Ok(NamespacedKey { namespace, key })

@@ -23,6 +23,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_cluster::Starting;
 use quorate_config::limits::HTTP_CONNECTIONS_MAX;
+use quorate_node::routing::Presence;
 use quorate_runtime::byte_queue::ByteQueue;
 use quorate_runtime::client_memory::ClientAccount;
 use quorate_runtime::task_supervision::poll_only_when_woken;
@@ -253,9 +254,14 @@ async fn serve_connection(
     mut stopping: watch::Receiver<bool>,
 ) {
     let stream = ChargedStream::new(stream, &account);
+    let presence = Arc::<Presence>::default();
+    if let Some(node) = routes.starting.node() {
+        presence.open(&node.requests().router);
+    }
+
     let service = service_fn(move |mut request: Request<Incoming>| {
         let ip = addr.map_or(Ipv4Addr::UNSPECIFIED.into(), |addr| addr.ip());
-        request.extensions_mut().insert(Remote { ip, ticket: ticket.clone() });
+        request.extensions_mut().insert(Remote { ip, ticket: ticket.clone(), presence: presence.clone() });
         handle_request(routes.clone(), account.clone(), addr, request)
     });
 

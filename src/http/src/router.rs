@@ -12,6 +12,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::handler::Handler;
+use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter};
@@ -21,15 +22,18 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_auth::Caller;
 use quorate_cluster::Starting;
-use quorate_node::NameResolution;
 use quorate_node::deadline::Deadline;
+use quorate_node::routing::Presence;
+use quorate_node::{NameResolution, Requesters};
 use quorate_telemetry::trace;
 use tokio::time::Instant;
 
 use crate::audit::{Coverage, RequestAudit};
 use crate::extract::Admitted;
 use crate::handlers::{health, routes};
-use crate::idempotency::{self, OverRateLimit};
+use crate::header_map::find;
+use crate::idempotency::{self, IDEMPOTENCY_KEY, OverRateLimit};
+use crate::middleware::auth::Remote;
 use crate::middleware::{auth, inputs, revocation};
 use crate::problem::{ApiError, ApiResult};
 use crate::route::{HttpRoute, RouteAccess};
@@ -162,14 +166,18 @@ impl Endpoint {
             None
         };
 
+        let presence = presence_of(app, parts);
+        let requesters = presence.clone().map_or_else(|| Requesters::NONE.clone(), Requesters::of);
         let waiter = query.get("wait").and_then(|_| caller.clone());
-        parts.extensions.insert(Admitted { pattern, caller, query, deadline, body });
-        match waiter {
-            None => self.handle(app, parts, deadline).await,
-            Some(caller) => {
-                Box::pin(revocation::until_revoked(&app.node, &caller, self.handle(app, parts, deadline)))
-                    .await
-            }
+        parts.extensions.insert(Admitted { pattern, caller, query, deadline, requesters, body });
+
+        let handled = pin!(async {
+            let Some(caller) = waiter else { return self.handle(app, parts, deadline).await };
+            Box::pin(revocation::until_revoked(&app.node, &caller, self.handle(app, parts, deadline))).await
+        });
+        match presence {
+            Some(presence) => presence.attend_until_dropped(&app.node.requests().router, handled).await,
+            None => handled.await,
         }
     }
 
@@ -183,7 +191,10 @@ impl Endpoint {
         // metadata.
         let mut resolution = app.node.namespaces().resolution();
         loop {
-            let response = resolution.attempt(pin!((route.handler)(parts, app))).await;
+            if let Some(Admitted { requesters, .. }) = parts.extensions.get_mut() {
+                resolution.attempt(requesters);
+            }
+            let response = (route.handler)(parts, app).await;
             let error = response.extensions().get().filter(|error| NameResolution::may_cause(error));
             let Some(error) = error.cloned() else { return Ok(response) };
             if !Box::pin(resolution.should_retry(&error, deadline)).await? {
@@ -191,6 +202,23 @@ impl Endpoint {
             }
         }
     }
+}
+
+/// Returns the client of a write that must not be executed late: without an idempotency key, it could repeat
+/// one that the client has sent elsewhere.
+fn presence_of(app: &AppState, parts: &Parts) -> Option<Arc<Presence>> {
+    let is_read = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    if is_read || find(&parts.headers, &IDEMPOTENCY_KEY).is_some() {
+        return None;
+    }
+    if let Some(remote) = parts.extensions.get::<Remote>() {
+        return Some(remote.presence.clone());
+    }
+
+    // A request from within the process has no connection.
+    let presence = Arc::<Presence>::default();
+    presence.open(&app.node.requests().router);
+    Some(presence)
 }
 
 async fn unknown_path(State(app): State<AppState>, parts: Parts) -> Response {

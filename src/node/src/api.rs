@@ -34,8 +34,8 @@ use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{
     BlockedKeys, ClusterClock, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror,
-    Namespaces, Node, NodeInner, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope,
-    Scripts, TransferCharge, UserSettings, Users, Watches,
+    Namespaces, Node, NodeInner, RangeReader, Read, ReadOk, ReadThrough, RequestContext, Requesters,
+    RespBridge, Scan, ScanPage, Scope, Scripts, TransferCharge, UserSettings, Users, Watches,
 };
 
 impl Node {
@@ -110,13 +110,13 @@ impl Node {
         if self.inner.security.clients().is_some() { "https" } else { "http" }
     }
 
-    /// Resolves a namespace name to its id. A request that uses the id must run in a
+    /// Resolves a namespace name to its id. The requesters that use the id must have begun an attempt of a
     /// [`NameResolution`](crate::NameResolution), because the name may belong to another namespace by now.
     ///
     /// # Errors
     /// `unknown-namespace`, or `not-ready` if the node is not in a cluster.
-    pub fn namespace(&self, name: &str) -> Result<NamespaceId> {
-        self.inner.requests.router.namespace(name)
+    pub fn namespace(&self, name: &str, requesters: &Requesters) -> Result<NamespaceId> {
+        self.inner.requests.router.namespace(name, requesters)
     }
 
     /// Returns the group that owns a key according to the local slot table.
@@ -134,16 +134,16 @@ impl Node {
     /// - `no-leader`, `not-ready`, `moving` or `timeout`: no replica could serve the read in time.
     /// - `too-stale`: a local read found no replica that is as recent as it requires.
     /// - `rate-limited`, `queue-full` or `too-large`: a limit was reached.
-    pub async fn read(&self, read: Read, deadline: Instant) -> Result<ReadOk> {
-        self.read_many(vec![read], deadline).await.swap_remove(0)
+    pub async fn read(&self, read: Read, context: RequestContext<'_>) -> Result<ReadOk> {
+        self.read_many(vec![read], context).await.swap_remove(0)
     }
 
     /// Executes independent reads, batched by group.
-    pub async fn read_many(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub async fn read_many(&self, reads: Vec<Read>, context: RequestContext<'_>) -> Vec<Result<ReadOk>> {
         if let Err(error) = self.admit_reads(&reads) {
             return vec![Err(error); reads.len()];
         }
-        let found = self.inner.requests.reader.read_many(&reads, deadline).await;
+        let found = self.inner.requests.reader.read_many(&reads, context).await;
         self.count_reads(&reads, found)
     }
 
@@ -154,7 +154,7 @@ impl Node {
         &self,
         reads: &[Read],
         required: usize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Completed<ReadOk> {
         if let Err(error) = self.admit_reads(reads) {
             return Completed { results: vec![Err(error); reads.len()], stop: None };
@@ -164,9 +164,9 @@ impl Node {
             || !self.config().ordered_pipelines
             || reads.iter().any(|read| read.consistency == Consistency::Local);
         let found = if is_unordered {
-            reader.read_at_least(reads, required, deadline).await
+            reader.read_at_least(reads, required, context).await
         } else {
-            reader.read_pipeline(reads, required, deadline).await
+            reader.read_pipeline(reads, required, context).await
         };
         Completed::prefix(self.count_reads(&reads[..found.len()], found), reads.len())
     }
@@ -235,11 +235,11 @@ impl Node {
 
     /// Reads the keys as of a single point in time, even across groups. This guarantee does not apply to
     /// `local` reads.
-    pub async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub async fn read_consistent(&self, reads: &[Read], context: RequestContext<'_>) -> Vec<Result<ReadOk>> {
         if let Err(error) = self.admit_reads(reads) {
             return vec![Err(error); reads.len()];
         }
-        let found = self.inner.requests.read_consistent(reads, deadline).await;
+        let found = self.inner.requests.read_consistent(reads, context).await;
         self.count_reads(reads, found)
     }
 
@@ -288,8 +288,12 @@ impl Node {
     /// # Errors
     /// `no-leader` or `queue-full` if a group cannot be read before the deadline, or `not-ready` if the node
     /// has no cluster metadata yet.
-    pub async fn are_unchanged(&self, watched: &[(Key, Condition)], deadline: Instant) -> Result<bool> {
-        self.inner.requests.reader.are_unchanged(watched, deadline).await.map_err(Error::without_outcome)
+    pub async fn are_unchanged(
+        &self,
+        watched: &[(Key, Condition)],
+        context: RequestContext<'_>,
+    ) -> Result<bool> {
+        self.inner.requests.reader.are_unchanged(watched, context).await.map_err(Error::without_outcome)
     }
 
     /// Returns the next page of a scan of a namespace's keys.
@@ -297,18 +301,23 @@ impl Node {
     /// # Errors
     /// `bad-request` if the cursor is invalid. Otherwise as for [`Self::count`]; the same cursor can be used
     /// again.
-    pub async fn scan(&self, scan: Scan, deadline: Instant) -> Result<ScanPage> {
-        self.scan_prefix(scan, &[], deadline).await
+    pub async fn scan(&self, scan: Scan, context: RequestContext<'_>) -> Result<ScanPage> {
+        self.scan_prefix(scan, &[], context).await
     }
 
     /// Returns the next page of a scan like [`Self::scan`], but only with keys that begin with `prefix`.
     ///
     /// # Errors
     /// As for [`Self::scan`].
-    pub async fn scan_prefix(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
+    pub async fn scan_prefix(
+        &self,
+        scan: Scan,
+        prefix: &[u8],
+        context: RequestContext<'_>,
+    ) -> Result<ScanPage> {
         let consistency = scan.consistency;
         trace::record_access(AccessKind::Scan, 0, None);
-        let page = self.inner.requests.reader.scan(scan, prefix, deadline).await;
+        let page = self.inner.requests.reader.scan(scan, prefix, context).await;
         self.inner.requests.operations.scanned(consistency, page.is_err());
         page
     }
@@ -319,9 +328,13 @@ impl Node {
     /// # Errors
     /// `no-leader` or `queue-full` if a group cannot be read before the deadline, `moving` if a slot
     /// migration lasts until then, or `not-ready` if the node has no cluster metadata yet.
-    pub async fn count(&self, scope: Scope, deadline: Instant) -> Result<BTreeMap<NamespaceId, KeyCount>> {
+    pub async fn count(
+        &self,
+        scope: Scope,
+        context: RequestContext<'_>,
+    ) -> Result<BTreeMap<NamespaceId, KeyCount>> {
         trace::record_access(AccessKind::Scan, 0, None);
-        self.inner.requests.reader.count(scope, deadline).await
+        self.inner.requests.reader.count(scope, context).await
     }
 
     /// Removes every key of a namespace, or of all of them, except for the distributed locks. This is atomic
@@ -330,9 +343,14 @@ impl Node {
     /// # Errors
     /// As for [`Self::write`], from the first group that fails. The outcome is *not applied* only if no slot
     /// was cleared in any group, and unknown otherwise.
-    pub async fn flush(&self, namespace: Option<NamespaceId>, scope: Scope, deadline: Instant) -> Result<()> {
+    pub async fn flush(
+        &self,
+        namespace: Option<NamespaceId>,
+        scope: Scope,
+        context: RequestContext<'_>,
+    ) -> Result<()> {
         trace::record_access(AccessKind::Write, 0, None);
-        self.inner.requests.flush(namespace, scope, deadline).await
+        self.inner.requests.flush(namespace, scope, context).await
     }
 
     /// Imports keys from a backup or another store. Their timestamps are Unix time in ms.
@@ -345,10 +363,10 @@ impl Node {
         &self,
         keys: Vec<CopiedKey>,
         replaces: bool,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<ImportCounts> {
         trace::record_access(AccessKind::Write, keys.len(), None);
-        self.inner.requests.import(keys, replaces, deadline).await
+        self.inner.requests.import(keys, replaces, context).await
     }
 
     /// Makes all future versions greater than `above` and than those of any earlier cluster, whose ETags and
@@ -356,10 +374,10 @@ impl Node {
     ///
     /// # Errors
     /// As for [`Self::import`], or `invalid-value` if `above` exceeds 2^52. Retrying is safe.
-    pub async fn raise_versions(&self, above: u64, deadline: Instant) -> Result<()> {
+    pub async fn raise_versions(&self, above: u64, context: RequestContext<'_>) -> Result<()> {
         // The local copy of the metadata could lack a group.
         let metadata = self.metadata_store().refresh().await.map_err(nothing_written)?;
-        self.inner.requests.raise_versions(&metadata, above, deadline).await
+        self.inner.requests.raise_versions(&metadata, above, context).await
     }
 
     /// Imports one chunk of a large value. The key is written after the last one. If the result counts an
@@ -373,10 +391,10 @@ impl Node {
         &self,
         chunk: ImportChunk,
         replaces: bool,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<ImportCounts> {
         trace::record_access(AccessKind::Write, 1, None);
-        self.inner.requests.import_chunk(chunk, replaces, deadline).await
+        self.inner.requests.import_chunk(chunk, replaces, context).await
     }
 
     /// Applies invalidations. After this returns, no linearizable read sees the invalidated keys. Not atomic
@@ -385,9 +403,9 @@ impl Node {
     /// # Errors
     /// As for [`Self::flush`]: if only some groups fail, the outcome is unknown. `queue-full` if a group has
     /// too many pending invalidations.
-    pub async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
+    pub async fn invalidate(&self, all: Vec<Invalidation>, context: RequestContext<'_>) -> Result<()> {
         trace::record_access(AccessKind::Write, 0, None);
-        self.inner.requests.invalidate(all, deadline).await
+        self.inner.requests.invalidate(all, context).await
     }
 
     /// Returns a random key of a namespace, or `None` if there is none.
@@ -398,10 +416,10 @@ impl Node {
         &self,
         namespace: NamespaceId,
         scope: Scope,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Option<Key>> {
         trace::record_access(AccessKind::Scan, 0, None);
-        self.inner.requests.reader.random_key(namespace, scope, deadline).await
+        self.inner.requests.reader.random_key(namespace, scope, context).await
     }
 
     /// Returns the number of keyspace hits and misses for this node's clients.

@@ -18,6 +18,7 @@
 //! `node.namespaces().list(deadline)`.
 //!
 //! Guarantees:
+//! - Each read and write has a [`RequestContext`], which names its clients or states that it has none.
 //! - A request times out at its deadline, which progress can extend (see [`deadline::Deadline`]).
 //! - A write is sent again only if it is certain that the earlier attempt was not applied and never will be.
 //! - Every error of a write states whether it was certainly not applied or may have been.
@@ -98,6 +99,7 @@ pub use reads::heavy_read::RangeReader;
 pub use reads::{KeyCount, Scan, ScanPage, Scope};
 pub use request_types::{Acknowledge, Completed, Few, Order, Read, ReadOk, Stop, Write, WriteOk};
 use requests::Requests;
+pub use routing::{RequestContext, Requesters};
 use storage::Storage;
 pub use storage::identity::{set_aside_removed_node, stored_node};
 pub use storage::{MemoryUsage, TransferCharge};

@@ -109,6 +109,9 @@ pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
 pub const LONG_OUTAGE_MIN: Duration = Duration::from_millis(500);
 /// How long a write waits for a connection to check whether its client has closed it.
 pub const PRESENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the first write on an older connection waits for its close, after the node was away. The
+/// client's kernel may send the close only after the write's ACK, which Linux delays by 40 ms.
+pub const LATE_CLOSE_WAIT: Duration = Duration::from_millis(100);
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which a leader checks whether a latch must end, because the holder's node is down or the

@@ -14,20 +14,32 @@ use tokio::time::Instant;
 use crate::deadline::Deadline;
 use crate::routing::should_reroute;
 use crate::txn::{CommitOptions, Work};
-use crate::{DelegatedProposal, Delegation, Latches, Node, OptimisticTxn, Read, ReadOk, WriteOk};
+use crate::{
+    DelegatedProposal, Delegation, Latches, Node, OptimisticTxn, Read, ReadOk, RequestContext, Requesters,
+    WriteOk,
+};
 
 impl Node {
     /// Begins an optimistic transaction, whose attempts end with [`Self::commit`].
-    pub fn begin_optimistic(&self, deadline: Deadline) -> OptimisticTxn<'_> {
-        OptimisticTxn::new(&self.inner.requests.coordinator, deadline)
+    pub fn begin_optimistic<'a>(
+        &'a self,
+        deadline: Deadline,
+        requesters: &'a Requesters,
+    ) -> OptimisticTxn<'a> {
+        OptimisticTxn::new(&self.inner.requests.coordinator, deadline, requesters)
     }
 
     /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message
     /// if this node has replicas of the keys and the values are small. A `local` read would also query the
     /// leader for a read index, to keep the staleness low.
-    pub async fn read_optimistically(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
-        let Some(found) = self.inner.requests.reader.read_own_replicas(&reads).await else {
-            return self.read_many(reads, deadline).await;
+    pub async fn read_optimistically(
+        &self,
+        reads: Vec<Read>,
+        context: RequestContext<'_>,
+    ) -> Vec<Result<ReadOk>> {
+        let Some(found) = self.inner.requests.reader.read_own_replicas(&reads, context.requesters).await
+        else {
+            return self.read_many(reads, context).await;
         };
         match self.admit_reads(&reads) {
             Ok(()) => self.count_reads(&reads, found),
@@ -62,7 +74,7 @@ impl Node {
         mut txn: Txn,
         latches: Option<Latches>,
         delegation: Option<Delegation>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         let requests = &self.inner.requests;
         let is_delegated = delegation.is_some();
@@ -73,8 +85,8 @@ impl Node {
             let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
             requests.writer.admission.check_rate_limits(namespace.into_iter())?;
             let options = CommitOptions { latch: latches.as_ref().map(|latches| latches.id), delegation };
-            let result = requests.coordinator.commit(Work::Txn(&txn), options, deadline).await;
-            if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+            let result = requests.coordinator.commit(Work::Txn(&txn), options, context).await;
+            if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, context.deadline)) {
                 requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
                 return result;
             }
@@ -82,7 +94,7 @@ impl Node {
 
         // Otherwise the transaction takes the ordinary write path, which would wait for these latches.
         drop(latches);
-        self.write(Command::Txn(txn), deadline).await
+        self.write(Command::Txn(txn), context).await
     }
 
     /// Begins a proposal in a group, for another node to commit. This reserves the id under which the group

@@ -18,11 +18,11 @@ use quorate_state::command::{
 };
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::AccessKind;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::errors::{invalid_value, rejection_error};
 use crate::requests::read_only_txn::are_read_only;
-use crate::{Acknowledge, Completed, Node, Order, Write, WriteOk};
+use crate::{Acknowledge, Completed, Node, Order, RequestContext, Write, WriteOk};
 
 impl Node {
     /// Executes one write on the leader of its keys' group, and returns after it is committed and applied.
@@ -49,7 +49,7 @@ impl Node {
     ///   before the deadline.
     /// - `request-expired`: the stated time has passed, and there is no record.
     /// - `internal`: a bug, or a malformed response.
-    pub async fn write(&self, write: impl Into<Write>, deadline: Instant) -> Result<WriteOk> {
+    pub async fn write(&self, write: impl Into<Write>, context: RequestContext<'_>) -> Result<WriteOk> {
         let (mut command, refusal) = write.into().into_command();
 
         let admitted = refusal.map_or_else(|| self.set_record_terms(&mut command), Err);
@@ -58,22 +58,22 @@ impl Node {
         let mut result = match admitted.and_then(|()| self.admit_writes(commands)) {
             Ok(())
                 if are_read_only(commands)
-                    && let Some(mut results) = requests.execute_read_only(commands, deadline).await =>
+                    && let Some(mut results) = requests.execute_read_only(commands, context).await =>
             {
                 results.swap_remove(0)
             }
-            Ok(()) => requests.write(&command, Acknowledge::AfterCommit, deadline).await,
+            Ok(()) => requests.write(&command, Acknowledge::AfterCommit, context).await,
             Err(refusal) => Err(refusal),
         };
 
-        self.unwrap_results(commands, slice::from_mut(&mut result), deadline).await;
+        self.unwrap_results(commands, slice::from_mut(&mut result), context).await;
         result
     }
 
     /// Executes independent writes, and returns after they are committed and applied. This is a pipeline with
     /// [`Order::PerGroup`], each of whose commands gets a result.
-    pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
-        let written = self.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, deadline).await;
+    pub async fn write_many(&self, writes: &[Command], context: RequestContext<'_>) -> Vec<Result<WriteOk>> {
+        let written = self.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, context).await;
         assert_eq!(written.results.len(), writes.len(), "invariant 11: each write gets its own result");
         written.results
     }
@@ -90,7 +90,7 @@ impl Node {
         writes: &[Command],
         order: Order,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Completed<WriteOk> {
         // The commands are copied only if some need the terms of a record.
         let mut writes = Cow::Borrowed(writes);
@@ -104,17 +104,17 @@ impl Node {
             (Err(refusal), _) => Completed { results: vec![Err(refusal); writes.len()], stop: None },
             (Ok(()), writes)
                 if are_read_only(writes)
-                    && let Some(results) = requests.execute_read_only(writes, deadline).await =>
+                    && let Some(results) = requests.execute_read_only(writes, context).await =>
             {
                 Completed { results, stop: None }
             }
             (Ok(()), [command]) => {
-                Completed { results: vec![requests.write(command, acknowledge, deadline).await], stop: None }
+                Completed { results: vec![requests.write(command, acknowledge, context).await], stop: None }
             }
-            (Ok(()), writes) => requests.write_pipeline(writes, order, acknowledge, deadline).await,
+            (Ok(()), writes) => requests.write_pipeline(writes, order, acknowledge, context).await,
         };
 
-        self.unwrap_results(&writes, &mut written.results, deadline).await;
+        self.unwrap_results(&writes, &mut written.results, context).await;
         written
     }
 
@@ -170,7 +170,7 @@ impl Node {
         &self,
         writes: &[Command],
         results: &mut [Result<WriteOk>],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) {
         let mut has_refusal = false;
         let mut remembered_time = None;
@@ -195,13 +195,14 @@ impl Node {
 
         // Boxing keeps the state of the rare cases out of the future of every write.
         if has_refusal {
-            Box::pin(self.replay_refused(writes, results, deadline)).await;
+            Box::pin(self.replay_refused(writes, results, context)).await;
         }
 
         // This node took the request for valid, so the cluster time may be behind the group's. It is
         // corrected before the response reports it, so that the client's next request succeeds.
         if let Some(remembered) = remembered_time {
-            let _ = Box::pin(timeout_at(deadline, self.inner.cluster_clock.advance_to(remembered))).await;
+            let _ =
+                Box::pin(timeout_at(context.deadline, self.inner.cluster_clock.advance_to(remembered))).await;
         }
     }
 
@@ -219,7 +220,12 @@ impl Node {
     ///
     /// Such a write has not reached the state machine, which would have found the record of an earlier copy.
     /// If a record cannot be read, the refusal stays, because it is true of this copy.
-    async fn replay_refused(&self, writes: &[Command], results: &mut [Result<WriteOk>], deadline: Instant) {
+    async fn replay_refused(
+        &self,
+        writes: &[Command],
+        results: &mut [Result<WriteOk>],
+        context: RequestContext<'_>,
+    ) {
         let mut requests: Vec<&IdempotentRequest> = Vec::new();
         let mut refused = Vec::new();
         for (write, result) in writes.iter().zip(results) {
@@ -234,7 +240,7 @@ impl Node {
             return;
         }
 
-        let replays = self.inner.requests.reader.read_records(&requests, deadline).await;
+        let replays = self.inner.requests.reader.read_records(&requests, context).await;
         for ((guarded, result), replay) in refused.into_iter().zip(replays) {
             // The record of a skipped operation only says that it was refused, and the refusal says why. That
             // of a large read is the result of the later writes, and not its own.

@@ -5,6 +5,7 @@ use std::process::Command as ProcessCommand;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::RequestContext;
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Set, content};
@@ -65,7 +66,7 @@ async fn store_invalid_set(cluster: &Cluster, name: &str) -> Key {
     let expiry = Expiry::Never;
     let condition = Condition::None;
     let set = Set { key: key.clone(), value: Bytes::new(), content, expiry, condition };
-    cluster.servers[0].node.write(Command::Set(set), deadline()).await.unwrap();
+    cluster.servers[0].node.write(Command::Set(set), RequestContext::internal(deadline())).await.unwrap();
     key
 }
 

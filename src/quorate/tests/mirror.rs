@@ -11,7 +11,7 @@ use quorate_client::{Client, ClientError, Put};
 use quorate_mirror::{
     ClusterMirrorError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, StateParts,
 };
-use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
+use quorate_node::{MirroredState, PartAssembler, RequestContext, StateRank, decode_states};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::time::GroupTime;
 use quorate_runtime::clock;
@@ -284,11 +284,15 @@ async fn partial_merge_does_not_report_not_applied() {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     let too_large = state("large", 2 << 20);
 
-    let error = mirror.merge("default", &rank.cluster, vec![too_large.clone()], deadline).await.unwrap_err();
+    let error = mirror
+        .merge("default", &rank.cluster, vec![too_large.clone()], RequestContext::internal(deadline))
+        .await
+        .unwrap_err();
     assert_eq!(error.outcome, Some(Outcome::NotApplied), "{error}");
 
     let states = vec![state("small", 1), too_large];
-    let error = mirror.merge("default", &rank.cluster, states, deadline).await.unwrap_err();
+    let error =
+        mirror.merge("default", &rank.cluster, states, RequestContext::internal(deadline)).await.unwrap_err();
     cluster.client(0).get("/v1/kv/default/small").await.json(200);
     assert_eq!(error.outcome, Some(Outcome::Unknown), "{error}");
 }
@@ -311,7 +315,14 @@ async fn tombstones_count_towards_the_quota_of_their_namespace() {
             |number| (format!("{number:KEY_BYTES$}").into(), MirroredState::Deleted(rank.clone(), 1));
         let encoded = quorate_node::encode_states(&(first..first + 10).map(deletion).collect::<Vec<_>>());
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-        node.mirror().merge(namespace, &rank.cluster, decode_states(encoded.into())?, deadline).await
+        node.mirror()
+            .merge(
+                namespace,
+                &rank.cluster,
+                decode_states(encoded.into())?,
+                RequestContext::internal(deadline),
+            )
+            .await
     };
 
     // Each namespace is named after its eviction policy. A tombstone contains the id of the source cluster,

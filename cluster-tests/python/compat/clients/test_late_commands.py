@@ -139,3 +139,47 @@ def test_other_node_drops_only_the_commands_of_closed_connections(testbed, fault
         connection.send(encode("INCR", "served"))
         connection.socket.shutdown(socket.SHUT_WR)
         assert connection.input.read() == b":2\r\n"
+
+
+@pytest.mark.parametrize("fault", ["pause", "partition"])
+def test_input_that_is_retransmitted_after_the_return_is_dropped(testbed, fault):
+    """A client's kernel retransmits the command and the close, some time after the node has returned."""
+    cluster = Cluster(testbed, flags=FLAGS)
+    network = PeerNetwork(cluster)
+    master, [node, _] = master_and_others(cluster.start())
+    for group in range(4):
+        master.make_leader(group)
+
+    commands = [
+        encode("SET", "v", "old"),
+        encode("MSET", "a", "old", "b", "old", "c", "old"),
+        encode("EVAL", "redis.call('SET', KEYS[1], 'old')", 1, "v"),
+        encode("MULTI") + encode("SET", "a", "old") + encode("SET", "b", "old") + encode("EXEC"),
+        encode("CONFIG", "SET", "maxmemory-policy", "allkeys-lru"),
+    ]
+    policy = call(master, "CONFIG", "GET", "maxmemory-policy")
+    late = [testbed.enter_context(named_connection(node)) for _ in commands]
+    patient = testbed.enter_context(Connection(node.resp))
+    web = testbed.enter_context(closing(HTTPConnection("127.0.0.1", node.http)))
+    patient.call("PING")
+    web.request("GET", "/livez")
+    web.getresponse().read()
+
+    begin, end = (node.pause, node.resume) if fault == "pause" else (lambda: network.isolate(node), network.heal)
+    begin()
+    master.wait_until("declares the node down", lambda: "s_down" in str(call(master, "SENTINEL", "SENTINELS", "quorate")))
+    end()
+
+    # A write waits until the node has returned.
+    assert call(node, "MSET", "v", "new", "a", "new", "b", "new", "c", "new") == "OK"
+    web.request("POST", "/v1/redis", '["SET", "c", "old"]', {"Content-Type": "application/json"})
+    web.close()
+    for connection, command in zip(late, commands, strict=True):
+        connection.send(command)
+        connection.close()
+
+    patient.send(encode("INCR", "served"))
+    assert patient.read_exact() == ":1"
+    await_end_of_clients(node)
+    assert call(node, "MGET", *"vabc") == ["new"] * 4
+    assert call(master, "CONFIG", "GET", "maxmemory-policy") == policy

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_api::types::OperationState;
 use quorate_checker::hash_field::FieldReply;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
-use quorate_node::Read;
+use quorate_node::{Read, RequestContext};
 use quorate_primitives::GroupId;
 use quorate_primitives::slot::Slot;
 use tokio::sync::oneshot;
@@ -116,7 +116,10 @@ fn check_field_ttl(sim: &mut Simulation, number: u64, passed_ms: u64) -> Result<
         machine.spawn(move |node| async move {
             let (part, builder) = hash_fields::plan_ttl_read(MOVING_HASH, "0");
             let read = Read { part, ..request::read(MOVING_HASH, &Input::default()) };
-            let found = node.read_many(vec![read], Instant::now() + OPERATION_MAX).await.pop();
+            let found = node
+                .read_many(vec![read], RequestContext::internal(Instant::now() + OPERATION_MAX))
+                .await
+                .pop();
             if let Some(Ok(found)) = found {
                 let _ = sender.send(hash_fields::field_reply(&hash_fields::read_reply(builder, found)));
             }

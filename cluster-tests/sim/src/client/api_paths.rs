@@ -8,7 +8,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
-use quorate_node::{Acknowledge, Order, WriteOk};
+use quorate_node::{Acknowledge, Order, RequestContext, WriteOk};
 use quorate_state::command::{Command, Get, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
@@ -78,7 +78,7 @@ async fn execute_pipeline(
     let deadline = Instant::now() + timeout;
     if operations.iter().all(|(_, input)| is_read(input)) {
         let reads: Vec<_> = operations.iter().map(|(name, input)| read(name, input)).collect();
-        let found = node.read_pipeline(&reads, reads.len(), deadline).await.results;
+        let found = node.read_pipeline(&reads, reads.len(), RequestContext::internal(deadline)).await.results;
         return operations.iter().zip(found).map(|((name, _), found)| classify_read(name, found)).collect();
     }
     let writes: Vec<Command> = operations.iter().map(|(name, input)| command(name, input)).collect();
@@ -94,7 +94,10 @@ pub(crate) async fn write_pipeline(
     order: Order,
     deadline: Instant,
 ) -> Vec<Result<WriteOk>> {
-    let mut results = node.write_pipeline(writes, order, Acknowledge::AfterCommit, deadline).await.results;
+    let mut results = node
+        .write_pipeline(writes, order, Acknowledge::AfterCommit, RequestContext::internal(deadline))
+        .await
+        .results;
     results.resize(writes.len(), Err(Error::not_applied(ErrorKind::TooLarge, "the pipeline stopped early")));
     results
 }
@@ -108,8 +111,14 @@ async fn read_as_script(
 ) -> Option<Vec<OperationResult>> {
     let [(name, Input::Get(Consistency::Linearizable))] = operations else { return None };
     let deadline = Instant::now() + timeout;
-    let found = node.read(read(name, &Input::Get(Consistency::Local)), deadline).await.ok()?;
-    node.are_unchanged(&[(key(name), found.unchanged())], deadline).await.ok()?.then_some(())?;
+    let found = node
+        .read(read(name, &Input::Get(Consistency::Local)), RequestContext::internal(deadline))
+        .await
+        .ok()?;
+    node.are_unchanged(&[(key(name), found.unchanged())], RequestContext::internal(deadline))
+        .await
+        .ok()?
+        .then_some(())?;
     Some(vec![OperationResult { time_ms: None, age_ms: None, ..classify_read(name, Ok(found)) }])
 }
 
@@ -122,7 +131,9 @@ async fn read_in_transaction(
 ) -> Option<Vec<OperationResult>> {
     let [(name, Input::Get(Consistency::Linearizable))] = operations else { return None };
     let get = Command::Get(Get { key: key(name), part: ValuePart::Full });
-    let Reply::Found(found) = node.write(get, Instant::now() + timeout).await.ok()?.reply else {
+    let Reply::Found(found) =
+        node.write(get, RequestContext::internal(Instant::now() + timeout)).await.ok()?.reply
+    else {
         return None;
     };
     let seen = found.map(|entry| Seen {

@@ -11,7 +11,7 @@ use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency as Fresh;
-use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_node::{Read, ReadOk, RequestContext, WriteOk};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_primitives::outcome::Outcome as ErrorOutcome;
@@ -34,7 +34,7 @@ pub(crate) async fn execute(
     let deadline = Instant::now() + timeout;
     if operations.iter().all(|(_, input)| is_read(input)) {
         let reads = operations.iter().map(|(key, input)| read(key, input)).collect();
-        let results = node.read_many(reads, deadline).await;
+        let results = node.read_many(reads, RequestContext::internal(deadline)).await;
         return operations
             .iter()
             .zip(results)
@@ -42,7 +42,7 @@ pub(crate) async fn execute(
             .collect();
     }
     let commands: Vec<Command> = operations.iter().map(|(key, input)| command(key, input)).collect();
-    let results = node.write_many(&commands, deadline).await;
+    let results = node.write_many(&commands, RequestContext::internal(deadline)).await;
     let mut classified = Vec::with_capacity(operations.len());
     for ((name, input), result) in operations.iter().zip(results) {
         classified.push(match (hash_fields::plan_write(name, input), result) {

@@ -130,6 +130,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::PurgeBeforeEviction, 20, Profile::Origin),
     case(Mutant::PurgeUnderLease, 40, Profile::Origin),
     case(Mutant::ExpireUnownedKeys, 20, Profile::Slots),
+    case(Mutant::TrustLateInput, 2, Profile::LateCommands),
     case(Mutant::RiseInOneStep, 20, Profile::Versions),
 ];
 

@@ -14,7 +14,7 @@ use quorate_api::error::Error;
 use quorate_cluster::ClusterNode;
 use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Read, WriteOk};
+use quorate_node::{Read, RequestContext, Requesters, WriteOk};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::outcome::Outcome;
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
@@ -162,7 +162,7 @@ impl Workload for EvictionWorkload {
 
 /// Replaces the settings of `NAMESPACE`, which the API names by its number.
 async fn change(node: &ClusterNode, settings: &NamespaceSettings) {
-    let change = node.namespaces().change("7", |own| *own = settings.clone());
+    let change = node.namespaces().change(Requesters::NONE, "7", |own| *own = settings.clone());
     // The result is irrelevant.
     let _ = tokio::time::timeout(REQUEST_TIMEOUT, change).await;
 }
@@ -170,7 +170,11 @@ async fn change(node: &ClusterNode, settings: &NamespaceSettings) {
 async fn read(node: &ClusterNode, keys: Vec<Key>) {
     let read =
         |key| Read { key, consistency: Consistency::Lease, max_staleness: None, part: ValuePart::Full };
-    node.read_many(keys.into_iter().map(read).collect(), Instant::now() + REQUEST_TIMEOUT).await;
+    node.read_many(
+        keys.into_iter().map(read).collect(),
+        RequestContext::internal(Instant::now() + REQUEST_TIMEOUT),
+    )
+    .await;
 }
 
 /// Writes the keys. With an even TTL, which serves as a coin toss, it writes only those that are absent.
@@ -187,8 +191,12 @@ async fn write(node: &ClusterNode, keys: Vec<Key>, ttl_ms: Option<u64>, last_wri
         Command::Set(Set { key, value, content, expiry, condition })
     };
     last_writes.begin(&keys);
-    let written =
-        node.write_many(&keys.iter().map(set).collect::<Vec<_>>(), Instant::now() + REQUEST_TIMEOUT).await;
+    let written = node
+        .write_many(
+            &keys.iter().map(set).collect::<Vec<_>>(),
+            RequestContext::internal(Instant::now() + REQUEST_TIMEOUT),
+        )
+        .await;
     last_writes.end(&keys, &written);
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_api::error::Error;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Read, ReadOk};
+use quorate_node::{Read, ReadOk, RequestContext};
 use quorate_primitives::key::Key;
 use quorate_state::map::ValuePart;
 use tokio::sync::oneshot;
@@ -46,7 +46,8 @@ pub(super) fn read_keys(
     if let Some(machine) = sim.cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
             // The send cannot fail while the caller is still waiting for the result.
-            let _ = sender.send(node.read_many(reads, Instant::now() + READ_MAX).await);
+            let _ =
+                sender.send(node.read_many(reads, RequestContext::internal(Instant::now() + READ_MAX)).await);
         });
     }
 

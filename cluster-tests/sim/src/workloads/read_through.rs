@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Fence, FillLease, FillOptions, LockResult, Read, Write, lock_key};
+use quorate_node::{Fence, FillLease, FillOptions, LockResult, Read, RequestContext, Write, lock_key};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_state::command::{
@@ -205,7 +205,10 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
     let within = Duration::from_millis(LEASE_MS);
     let refresh = Duration::ZERO;
     let request = FillOptions { lease_ttl: within, wait_until: Instant::now() + within, refresh };
-    let found = node.fill_leases().read_or_fill(read(name), request, Instant::now() + REQUEST_TIMEOUT).await;
+    let found = node
+        .fill_leases()
+        .read_or_fill(read(name), request, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+        .await;
 
     match found {
         Ok((found, _)) if found.entry.is_some() => {
@@ -226,7 +229,10 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
             let expiry = Expiry::Never;
             let set = Set { key, value, content, expiry, condition: Condition::None };
             // Later reads check the result.
-            let _ = node.fill_leases().write_filled(set, token, Instant::now() + REQUEST_TIMEOUT).await;
+            let _ = node
+                .fill_leases()
+                .write_filled(set, token, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+                .await;
         }
         _ => {}
     }
@@ -245,11 +251,20 @@ async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shar
     let is_invalidated = match method {
         0 => {
             let delete = Command::Delete(Delete { key: key(name), condition: Condition::None });
-            let done = node.write(delete, deadline).await;
+            let done = node.write(delete, RequestContext::internal(deadline)).await;
             done.is_ok_and(|done| matches!(done.reply, Reply::Deleted { .. }))
         }
-        1 => node.invalidate(vec![Invalidation::Tag(NAMESPACE, name.into())], deadline).await.is_ok(),
-        _ => node.invalidate(vec![Invalidation::Prefix(NAMESPACE, name.into())], deadline).await.is_ok(),
+        1 => node
+            .invalidate(vec![Invalidation::Tag(NAMESPACE, name.into())], RequestContext::internal(deadline))
+            .await
+            .is_ok(),
+        _ => node
+            .invalidate(
+                vec![Invalidation::Prefix(NAMESPACE, name.into())],
+                RequestContext::internal(deadline),
+            )
+            .await
+            .is_ok(),
     };
     if is_invalidated {
         let mut shared = shared.lock();
@@ -262,7 +277,8 @@ async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
     let Ok(lock) = lock_key(NAMESPACE, b"job") else { return };
     let ttl_ms = LEASE_MS;
     let acquire = AcquireLock::new(lock.clone(), owner.to_string(), ttl_ms);
-    let taken = node.locks().try_acquire(acquire, Instant::now() + REQUEST_TIMEOUT).await;
+    let taken =
+        node.locks().try_acquire(acquire, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await;
     let Ok(LockResult::Acquired(grant)) = taken else { return };
     sleep(duration).await;
     let suffix = Bytes::from(format!("{} ", grant.fence));
@@ -271,8 +287,12 @@ async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
         Append { key: key("log"), suffix, content, len_max: LOG_BYTES_MAX, condition: Condition::None };
     let fence = Some(Box::new(Fence { lock, number: grant.fence }));
     // The final check of the log covers the result.
-    let _ =
-        node.write(Write { fence, ..Command::Append(append).into() }, Instant::now() + REQUEST_TIMEOUT).await;
+    let _ = node
+        .write(
+            Write { fence, ..Command::Append(append).into() },
+            RequestContext::internal(Instant::now() + REQUEST_TIMEOUT),
+        )
+        .await;
 }
 
 /// Sends an increment with an idempotency key, possibly as a retry.
@@ -283,7 +303,7 @@ async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
         Some(name.request(RecordScope { namespace: "default", first_key: &incr.key, position: None }, b""));
 
     let write = Write { idempotency, ..Command::Incr(incr).into() };
-    let done = node.write(write, Instant::now() + REQUEST_TIMEOUT).await;
+    let done = node.write(write, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await;
     if done.is_ok_and(|done| matches!(done.reply, Reply::Written(_))) {
         shared.lock().acknowledged[number] = true;
     }
@@ -291,8 +311,11 @@ async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
 
 async fn final_read(node: &ClusterNode, shared: &Shared) {
     let reads = ["hits", "log"].map(read).to_vec();
-    let found: Result<Vec<_>, _> =
-        node.read_many(reads, Instant::now() + REQUEST_TIMEOUT).await.into_iter().collect();
+    let found: Result<Vec<_>, _> = node
+        .read_many(reads, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+        .await
+        .into_iter()
+        .collect();
     let Ok(found) = found else { return };
     let numbers = found.into_iter().map(|found| {
         let text =

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quorate_api::error::ErrorKind;
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Read, WatchCursor, WatchEvent, WatchSpec};
+use quorate_node::{Read, RequestContext, WatchCursor, WatchEvent, WatchSpec};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::version::{ClusterVersion, Gate};
 use quorate_state::command::{Command, Condition, Content, Expiry, Invalidation, Reply, Set, Tags};
@@ -213,7 +213,8 @@ async fn create(node: &ClusterNode, name: &str, content: Content, expiry: Expiry
         expiry,
         condition: Condition::Absent,
     };
-    let written = node.write(Command::Set(set), Instant::now() + REQUEST_TIMEOUT).await;
+    let written =
+        node.write(Command::Set(set), RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await;
     written.is_ok_and(|written| matches!(written.reply, Reply::Written(_)))
 }
 
@@ -225,7 +226,7 @@ async fn write_and_invalidate(node: &ClusterNode, number: u64, shared: &Shared) 
     }
 
     let tag = Invalidation::Tag(NAMESPACE, name.into());
-    match node.invalidate(vec![tag], Instant::now() + REQUEST_TIMEOUT).await {
+    match node.invalidate(vec![tag], RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await {
         Ok(()) => drop(shared.lock().invalidated.insert(number)),
         Err(error)
             if error.kind == ErrorKind::QueueFull && error.detail.contains("pending invalidations") =>
@@ -242,7 +243,7 @@ async fn read_invalidated(node: &ClusterNode, number: u64, shared: &Shared) {
     }
 
     let read = Read::new(key(&tagged_name(number)), Consistency::Linearizable, ValuePart::Metadata);
-    let found = node.read_many(vec![read], Instant::now() + REQUEST_TIMEOUT).await;
+    let found = node.read_many(vec![read], RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await;
     if found.into_iter().flatten().any(|found| found.entry.is_some()) {
         shared
             .lock()

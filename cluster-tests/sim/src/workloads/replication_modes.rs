@@ -14,7 +14,7 @@ use quorate_config::namespace::ReplicationMode;
 use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::ASYNC_LAG_MAX;
 use quorate_node::Read;
-use quorate_node::{Acknowledge, Order};
+use quorate_node::{Acknowledge, Order, RequestContext, Requesters};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
@@ -56,7 +56,7 @@ pub(crate) fn configure(sim: &mut Simulation) -> Result<(), Violation> {
     sim.cluster.machines[&1].spawn(move |node| async move {
         while node
             .namespaces()
-            .change(&namespace.to_string(), |own| own.replication_mode = Some(kind))
+            .change(Requesters::NONE, &namespace.to_string(), |own| own.replication_mode = Some(kind))
             .await
             .is_err()
         {
@@ -185,7 +185,7 @@ async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Rep
         &set,
         Order::Pipeline,
         Acknowledge::EarlyIfAsync,
-        Instant::now() + REQUEST_TIMEOUT,
+        RequestContext::internal(Instant::now() + REQUEST_TIMEOUT),
     );
     let written = written.await.results.pop();
     let Some(Ok(written)) = written else { return };
@@ -196,7 +196,11 @@ async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Rep
         max_staleness: None,
         part: ValuePart::Metadata,
     };
-    if node.read(read, Instant::now() + REQUEST_TIMEOUT).await.is_ok_and(|found| found.entry.is_none()) {
+    if node
+        .read(read, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+        .await
+        .is_ok_and(|found| found.entry.is_none())
+    {
         missed.lock().push(key);
     }
 }

@@ -250,6 +250,8 @@ catalogue! {
         "invalidations are purged although an older fill lease may still store a value with their tags",
     101 ExpireUnownedKeys "expire-unowned-keys"
         "a group removes the expired keys of a migrating slot that it does not own, so no watch learns of it",
+    102 TrustLateInput "trust-late-input"
+        "a write that arrives after a node's return, on an older connection, is proposed without a check",
 }
 
 impl Mutant {

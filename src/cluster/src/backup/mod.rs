@@ -27,7 +27,6 @@ use futures_util::future::{join_all, try_join_all};
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::SlotRange;
 use quorate_group::{Group, LeadershipProof, ReadIndexError, wire};
-use quorate_node::Node;
 use quorate_node::catalog::functions::Functions;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
@@ -36,6 +35,7 @@ use quorate_node::reads::view_reader::{ViewReader, malformed_piece};
 use quorate_node::requests::Requests;
 use quorate_node::rpc::json;
 use quorate_node::storage::{FrozenViews, Storage};
+use quorate_node::{Node, RequestContext};
 use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::SLOTS;
@@ -313,7 +313,9 @@ impl Backups {
         let checkpoint = ClusterCheckpoint { backups: self.clone(), metadata, groups, views };
         let disagreeing = checkpoint.groups_with_other_namespaces();
         if !disagreeing.is_empty() {
-            self.requests.send_namespaces(&checkpoint.metadata, &disagreeing, deadline).await?;
+            self.requests
+                .send_namespaces(&checkpoint.metadata, &disagreeing, RequestContext::internal(deadline))
+                .await?;
             return Ok(None);
         }
         Ok(checkpoint.has_each_slot_once().then_some(checkpoint))

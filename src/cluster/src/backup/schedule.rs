@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::stream;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{Operation, OperationKind};
+use quorate_node::Requesters;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::metadata::META_GROUP;
@@ -138,7 +139,7 @@ impl Backups {
     ) -> Result<()> {
         let failed_ms = error.is_some().then(wall_ms);
         self.metadata
-            .update(|metadata| match &mut metadata.backups {
+            .update(Requesters::NONE, |metadata| match &mut metadata.backups {
                 Some(current) if current.location == schedule.location => {
                     current.last_ms = taken_ms.or(current.last_ms);
                     current.failed_ms = failed_ms;
@@ -161,7 +162,7 @@ impl Backups {
         }
         let now_ms = wall_ms();
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let current = metadata.backups.take();
                 metadata.backups = schedule.clone().map(|new| {
                     let same = current.filter(|current| current.location == new.location).unwrap_or_default();

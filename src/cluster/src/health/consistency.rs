@@ -13,10 +13,10 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{ConsistencyView, Mismatch, Operation, OperationKind, ReplicaView, TransferPhase};
 use quorate_group::limits::whole_state_timeout;
 use quorate_group::{Batch, ReplicaDigests};
-use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
+use quorate_node::{Node, RequestContext, Requesters};
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::time::UnixTime;
 use quorate_primitives::{GroupId, NodeId};
@@ -58,7 +58,7 @@ impl ConsistencyChecks {
     /// recorded nevertheless.
     pub async fn start(self: &Arc<Self>) -> Result<Operation> {
         let new = self.operations.create(OperationKind::Verify, None, None);
-        let recorded = self.node.metadata_store().update(|metadata| {
+        let recorded = self.node.metadata_store().update(Requesters::NONE, |metadata| {
             if let Some(running) =
                 metadata.running().find(|operation| operation.kind == OperationKind::Verify)
             {
@@ -119,7 +119,9 @@ impl ConsistencyChecks {
             results.insert(group, result);
         }
         let now_ms = wall_ms();
-        store.modify(|metadata| record(&mut metadata.consistency, &results, now_ms)).await?;
+        store
+            .modify(Requesters::NONE, |metadata| record(&mut metadata.consistency, &results, now_ms))
+            .await?;
         results.into_values().find_map(Result::err).map_or(Ok(()), Err)
     }
 
@@ -129,7 +131,11 @@ impl ConsistencyChecks {
         // index.
         let id = random::bits64();
         let batch = Batch::new(&[Command::Verify(Verify { id })]);
-        self.node.requests().writer.write_group(group, batch, Instant::now() + ADMIN_RPC_TIMEOUT).await?;
+        self.node
+            .requests()
+            .writer
+            .write_group(group, batch, RequestContext::internal(Instant::now() + ADMIN_RPC_TIMEOUT))
+            .await?;
 
         let replicas: Vec<NodeId> = view.replicas.iter().map(|replica| replica.node).collect();
         let deadline = Instant::now() + whole_state_timeout(view.bytes.unwrap_or(0));

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_api::types::NodeSpec;
+use quorate_node::Requesters;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, NodeRecord};
@@ -274,7 +275,7 @@ impl AddressDiscovery {
         let is_published = match metadata {
             Some(metadata) if current(metadata) => Ok(is_member(metadata)),
             _ => {
-                let update = self.metadata.update(|metadata| {
+                let update = self.metadata.update(Requesters::NONE, |metadata| {
                     let Some(me) = metadata.nodes.get(&self.storage.id).filter(|_| !current(metadata)) else {
                         return Ok(MetadataChange::Keep(is_member(metadata)));
                     };

@@ -33,7 +33,7 @@ use quorate_node::limits::META_TIMEOUT;
 use quorate_node::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
 use quorate_node::storage::identity::BootstrapCoordinator;
 use quorate_node::storage::{ClusterMembership, NodeIdentity, Storage};
-use quorate_node::{Node, rpc};
+use quorate_node::{Node, Requesters, rpc};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::version::ClusterVersion;
 use quorate_primitives::{NodeId, blocking, task};
@@ -566,7 +566,7 @@ impl Bootstrap {
         let admission = self.peer_guard.check_admission().await;
         let metadata = self
             .metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let record = metadata.nodes.get(&applicant.spec.id);
                 if record.is_none_or(|record| record.store.as_ref() != Some(&applicant.store)) {
                     admission.clone()?;
@@ -720,7 +720,7 @@ impl Bootstrap {
 
         // Another node may have written the metadata while this replica lagged. The condition then makes this
         // a no-op.
-        if self.metadata.write(&metadata, Condition::Absent).await? {
+        if self.metadata.write(Requesters::NONE, &metadata, Condition::Absent).await? {
             tracing::info!(
                 cluster = plan.cluster_id,
                 eviction = config.maxmemory_policy.redis_name(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use quorate_api::error::Result;
 use quorate_group::ChangeError;
+use quorate_node::Requesters;
 use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_primitives::{GroupId, NodeId};
@@ -98,7 +99,7 @@ impl Membership {
             }
             Ok(MetadataChange::write_if(metadata.manual_voters.remove(&group).is_some(), ()))
         };
-        self.metadata.update(release).await?;
+        self.metadata.update(Requesters::NONE, release).await?;
         let is_applied = |local: &Option<Arc<ClusterMetadata>>| {
             local.as_ref().is_some_and(|local| !local.manual_voters.contains_key(&group))
         };

@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{NodeSpec, NodeState, NodeView, Operation, OperationKind, OperationState};
 use quorate_group::{ChangeError, Group, LeadershipProof};
-use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::deadline::millis_until;
 use quorate_node::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
+use quorate_node::{Node, Requesters};
 use quorate_primitives::limits::REPLICAS_MAX;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock::wall_ms;
@@ -186,7 +186,7 @@ impl Membership {
             metadata.record(operation.clone());
             Ok(MetadataChange::Write(manual))
         };
-        let manual = self.metadata.update(record).await?;
+        let manual = self.metadata.update(Requesters::NONE, record).await?;
 
         let membership = self.clone();
         let id = operation.id.clone();
@@ -199,7 +199,7 @@ impl Membership {
                 let end = |metadata: &mut ClusterMetadata| {
                     Ok(MetadataChange::write_if(manual.end(metadata, &result), ()))
                 };
-                membership.metadata.update(end).await.map_err(partly_applied)?;
+                membership.metadata.update(Requesters::NONE, end).await.map_err(partly_applied)?;
             }
 
             // Unlock first: a client that sees the operation finish may request the next change immediately.
@@ -352,7 +352,7 @@ impl Membership {
             let changed = if change.adds() { replicas.insert(node) } else { replicas.remove(&node) };
             Ok(MetadataChange::write_if(changed, ()))
         };
-        self.metadata.update(record).await?;
+        self.metadata.update(Requesters::NONE, record).await?;
 
         if !change.adds() {
             self.admin.notify_removed(node, group).await;
@@ -401,7 +401,7 @@ impl Membership {
         let (mut metadata, version) = self.metadata.read_as_leader(group).await?;
         if let Some(replicas) = corrected(&metadata, group) {
             metadata.groups.insert(group.id(), replicas);
-            self.metadata.write(&metadata, Condition::Version(version)).await?;
+            self.metadata.write(Requesters::NONE, &metadata, Condition::Version(version)).await?;
         }
         Ok(())
     }
@@ -466,7 +466,7 @@ impl Membership {
                 let is_removed = metadata.remove_node(node);
                 Ok(MetadataChange::write_if(is_removed, is_removed))
             };
-            if self.metadata.update(expel).await? {
+            if self.metadata.update(Requesters::NONE, expel).await? {
                 return self.await_out_of_meta(node).await;
             }
             // An addition that started earlier may put the node into a group that was already checked. It
@@ -571,7 +571,7 @@ impl Membership {
         self.peer_guard.check_admission().await?;
 
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let taken = metadata.nodes.iter().find(|(id, record)| {
                     let same =
                         [&record.http, &record.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use quorate_api::types::GroupView;
 use quorate_config::{Config, Consistency};
 use quorate_group::{Group, GroupQuery};
+use quorate_node::RequestContext;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;
@@ -97,7 +98,11 @@ impl ReplicaGc {
         let query: GroupQuery = GroupQuery::Keys(Vec::new());
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
         let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
-        let found = self.requests.reader.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
+        let found = self
+            .requests
+            .reader
+            .read_group(read, RequestContext::internal(Instant::now() + ADMIN_RPC_TIMEOUT))
+            .await;
         found.is_ok_and(|found| SkipVersions::before(found.reading.revision.0) > version)
     }
 

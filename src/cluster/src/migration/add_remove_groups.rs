@@ -14,6 +14,7 @@ use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::ClusterMetadata;
+use quorate_node::{RequestContext, Requesters};
 use quorate_primitives::limits::REPLICAS_MAX;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{AssignSlots, Command, Reply};
@@ -113,7 +114,7 @@ impl Migration {
 
         let group = self
             .metadata
-            .update(|metadata| match metadata.add_group(first) {
+            .update(Requesters::NONE, |metadata| match metadata.add_group(first) {
                 Some(group) => Ok(MetadataChange::Write(group)),
                 None => Err(conflict("the cluster already has the maximum number of groups")),
             })
@@ -282,7 +283,7 @@ impl Migration {
                 self.migrate_until(operation, others).await?;
             }
         }
-        self.metadata.modify(|metadata| metadata.forget_group(group)).await
+        self.metadata.modify(Requesters::NONE, |metadata| metadata.forget_group(group)).await
     }
 
     /// Closes a group to new slots. Returns `false` if it still owns some, or stores a transaction decision
@@ -290,7 +291,11 @@ impl Migration {
     async fn close_group(&self, group: GroupId) -> Result<bool> {
         let close = Command::AssignSlots(AssignSlots { epoch: AssignSlots::LAST, slots: SlotSet::none() });
         let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
-        let response = self.requests.writer.write_group(group, Batch::new(&[close]), deadline).await?;
+        let response = self
+            .requests
+            .writer
+            .write_group(group, Batch::new(&[close]), RequestContext::internal(deadline))
+            .await?;
         Ok(response.replies == [Reply::Done])
     }
 

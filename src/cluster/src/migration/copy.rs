@@ -25,6 +25,7 @@ use quorate_node::errors::{conflict, nothing_written};
 use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
 use quorate_node::requests::Requests;
 use quorate_node::writes::DecidedTxn;
+use quorate_node::{RequestContext, Requesters};
 use quorate_primitives::key::Key;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::time::GroupTime;
@@ -300,7 +301,12 @@ impl<'a> Destination<'a> {
     /// Applies a one-command batch at the destination. Returns the reply and the group time.
     async fn apply_batch(&self, batch: Batch) -> Result<(Reply, GroupTime)> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let mut response = self.copier.requests.writer.write_group(self.group, batch, deadline).await?;
+        let mut response = self
+            .copier
+            .requests
+            .writer
+            .write_group(self.group, batch, RequestContext::internal(deadline))
+            .await?;
         match response.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, response.time_ms)),
@@ -350,7 +356,12 @@ impl<'a> Destination<'a> {
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         // No client waits for a migration, so a short `--request-timeout` must not make it fail.
         let mut deadline = Deadline::new(Instant::now() + REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_DEFAULT);
-        let staged = self.copier.requests.writer.stage(self.group, start, writer, &mut deadline).await?;
+        let staged = self
+            .copier
+            .requests
+            .writer
+            .stage(self.group, start, writer, &mut deadline, Requesters::NONE)
+            .await?;
         entry.content = Content::Staged(staged.id);
         entry.value = Bytes::new();
         let time_ms = self.send(encoded(self.id, vec![copied.shifted(self.ahead_ms)])).await?;

@@ -17,7 +17,6 @@ use copy::SlotCopier;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{Operation, OperationKind, Transfer, TransferPhase};
 use quorate_group::Group;
-use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
@@ -25,6 +24,7 @@ use quorate_node::metadata::ClusterMetadata;
 use quorate_node::requests::Requests;
 use quorate_node::slot_ring::{SlotMove, SlotTable};
 use quorate_node::storage::Storage;
+use quorate_node::{Node, RequestContext, Requesters};
 use quorate_primitives::GroupId;
 use quorate_primitives::slot::SLOTS;
 use quorate_state::command::Condition;
@@ -110,7 +110,7 @@ impl Migration {
 
     async fn record_migration_start(&self, operation: &Operation) -> Result<()> {
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let detail = "a slot migration is already in progress; wait for it or cancel it";
                 let is_free = metadata.begin_migration(operation);
                 let running = || Error::not_applied(ErrorKind::OperationRunning, detail);
@@ -208,7 +208,13 @@ impl Migration {
         purge_wait::await_purges(&self.admin, from, to).await?;
 
         // Slots move only between groups that have the same namespaces.
-        self.requests.send_namespaces(metadata, &[from, to], Instant::now() + ADMIN_RPC_TIMEOUT).await
+        self.requests
+            .send_namespaces(
+                metadata,
+                &[from, to],
+                RequestContext::internal(Instant::now() + ADMIN_RPC_TIMEOUT),
+            )
+            .await
     }
 
     /// Migrates some of these slots from a group that this node leads. Returns how many were moved, and about
@@ -247,7 +253,7 @@ impl Migration {
         let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
 
         self.metadata
-            .update(|metadata| {
+            .update(Requesters::NONE, |metadata| {
                 let is_new = metadata.record_migration([from, to], epochs, &slots);
                 Ok(MetadataChange::write_if(is_new, ()))
             })
@@ -284,7 +290,7 @@ impl Migration {
             (map.owned().0, map.owned().1.clone())
         };
         if epoch > 0 && metadata.record_owned_slots(group.id(), epoch, &owned) {
-            self.metadata.write(&metadata, Condition::Version(version)).await?;
+            self.metadata.write(Requesters::NONE, &metadata, Condition::Version(version)).await?;
         }
         Ok(())
     }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use quorate_api::error::{Error, Result};
 use quorate_group::{Batch, ChangeError, LeadershipProof};
-use quorate_node::Node;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::{PendingRecovery, Storage};
+use quorate_node::{Node, RequestContext, Requesters};
 use quorate_primitives::GroupId;
 use quorate_state::command::Condition;
 use tokio::time::{Instant, sleep};
@@ -75,7 +75,11 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
 
             metadata.cluster_id = cluster_id;
             record_recovery(&mut metadata, recovery, &states);
-            return node.metadata_store().write(&metadata, Condition::Version(version)).await.map(drop);
+            return node
+                .metadata_store()
+                .write(Requesters::NONE, &metadata, Condition::Version(version))
+                .await
+                .map(drop);
         }
 
         if states == before {
@@ -83,7 +87,10 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
         }
         for (group, command) in steps {
             let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
-            node.requests().writer.write_group(group, Batch::new(&[command]), deadline).await?;
+            node.requests()
+                .writer
+                .write_group(group, Batch::new(&[command]), RequestContext::internal(deadline))
+                .await?;
         }
         before = states;
     }

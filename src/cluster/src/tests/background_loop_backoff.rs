@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_api::error::Result;
 use quorate_api::types::NodeSpec;
 use quorate_group::simulation_probe::Role;
+use quorate_node::Requesters;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_primitives::NodeId;
@@ -78,7 +79,9 @@ fn failing_to_add_a_node_retries_once_per_round() {
     let mut cluster = Cluster::start(7);
     let leads = |node: &Simulated| node.node.probe(0, false).is_some_and(|probe| probe.role == Role::Leader);
     let leader = cluster.nodes.iter().position(leads).expect("the cluster is ready");
-    cluster.at(leader, |node| async move { node.control.metadata.update(admit_all).await }).unwrap();
+    cluster
+        .at(leader, |node| async move { node.control.metadata.update(Requesters::NONE, admit_all).await })
+        .unwrap();
 
     // Crash every node except the leader of the meta group, so that it has no quorum.
     let leader = cluster.nodes.remove(leader);

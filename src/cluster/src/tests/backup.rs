@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate_api::error::ErrorKind;
+use quorate_node::RequestContext;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::GroupTime;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, ImportChunk, PageReader};
@@ -82,7 +83,8 @@ async fn imported_value_is_invisible_until_its_last_chunk() {
     };
     let key = CopiedKey { key: Key::new(0, b"large").unwrap(), entry: Some(entry), is_probable_lock: false };
     let chunks: Vec<ImportChunk> = ImportChunk::split(TxnId(1), key, 100).collect();
-    let import = |chunk: ImportChunk| single.node.import_chunk(chunk, false, within(LONG));
+    let import =
+        |chunk: ImportChunk| single.node.import_chunk(chunk, false, RequestContext::internal(within(LONG)));
     let (last, others) = chunks.split_last().unwrap();
 
     let huge = ImportChunk { stored_bytes: u64::MAX, ..others[0].clone() };

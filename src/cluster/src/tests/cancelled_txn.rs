@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_api::idempotency::IdempotencyKey;
 use quorate_group::Batch;
-use quorate_node::Consistency;
 use quorate_node::limits::TXN_OVERDUE;
+use quorate_node::{Consistency, RequestContext};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Branch, Command, Get, Prepare, Reply, Txn, TxnId};
 use tokio::time::error::Elapsed;
@@ -164,7 +164,13 @@ fn cancelled_latch_request_holds_back_no_transaction() {
             let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key.clone()))]);
             let prepare = Batch::new(&[Command::Prepare(Prepare::lock(id, txn))]);
             let prepare = prepare.with_lock_timeout(Some(ROUND_TRIPS));
-            requests.writer.write_group(1, prepare, within(LONG)).await.unwrap().replies.remove(0)
+            requests
+                .writer
+                .write_group(1, prepare, RequestContext::internal(within(LONG)))
+                .await
+                .unwrap()
+                .replies
+                .remove(0)
         };
 
         // The latch request is cancelled while it waits for a reader's lock.
@@ -190,7 +196,7 @@ fn cancelled_request_in_a_commit_round_leaves_no_lock() {
         // The transaction is cancelled while its prepare waits for a latch at the leader of group 1.
         let latches = node.latch(&keys[..1], within(LONG)).await.unwrap();
         let txn = Txn::new(Vec::new(), keys.iter().map(|key| set(key, "cancelled")).collect());
-        let commit = node.commit(txn, None, None, within(LONG));
+        let commit = node.commit(txn, None, None, RequestContext::internal(within(LONG)));
         timeout(Duration::from_millis(400), commit).await.unwrap_err();
         sleep(Duration::from_millis(20)).await;
         drop(latches);

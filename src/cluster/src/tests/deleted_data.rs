@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_config::Config;
-use quorate_node::Scope;
+use quorate_node::{RequestContext, Scope};
 use quorate_runtime::random;
 use tokio::time::{Instant, sleep};
 
@@ -75,7 +75,7 @@ async fn assert_values_leave_the_disks(cluster: &TestCluster) {
 #[ignore = "slow: over a second of CPU time"]
 async fn periodic_snapshot_frees_the_disk_after_a_flush() {
     let mut cluster = filled_cluster().await;
-    cluster.at(1).flush(None, Scope::All, within(LONG)).await.unwrap();
+    cluster.at(1).flush(None, Scope::All, RequestContext::internal(within(LONG))).await.unwrap();
     assert_values_leave_the_disks(&cluster).await;
     // The meta group's entries have moved to the new segments.
     cluster.stop(1).await;

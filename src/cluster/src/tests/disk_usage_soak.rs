@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quorate_node::RequestContext;
 use quorate_node::storage::snapshot_policy::Policy;
 use quorate_primitives::GroupId;
 use quorate_state::command::Command;
@@ -57,7 +58,12 @@ impl Soak {
                 set(&name, noise(self.written, self.value))
             })
             .collect();
-        for written in self.single.node.write_many(&commands, within(Duration::from_secs(30))).await {
+        for written in self
+            .single
+            .node
+            .write_many(&commands, RequestContext::internal(within(Duration::from_secs(30))))
+            .await
+        {
             written.unwrap();
         }
         // Include the key and the framing of each entry.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{FillLease, FillOptions, Read};
+use quorate_node::{FillLease, FillOptions, Read, RequestContext};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Invalidation, Reply, Set, Tags};
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, sleep};
@@ -55,13 +55,20 @@ async fn get(node: &ClusterNode, name: &str, origin: &Origin, takes_ms: u64) -> 
     // A reader whose fill fails keeps the lease until it expires, so the others must wait longer than that.
     let options =
         FillOptions { lease_ttl: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
-    let (found, lease) = node.fill_leases().read_or_fill(read(name), options, within(LONG)).await.ok()?;
+    let (found, lease) = node
+        .fill_leases()
+        .read_or_fill(read(name), options, RequestContext::internal(within(LONG)))
+        .await
+        .ok()?;
     if let Some(entry) = found.entry {
         return std::str::from_utf8(&entry.value).unwrap().parse().ok();
     }
     let fetched = origin.fetch(takes_ms).await;
     let FillLease::Granted(token) = lease else { panic!("timed out waiting for the fill lease: {lease:?}") };
-    let _ = node.fill_leases().write_filled(value(name, fetched, &["red"]), token, within(LONG)).await;
+    let _ = node
+        .fill_leases()
+        .write_filled(value(name, fetched, &["red"]), token, RequestContext::internal(within(LONG)))
+        .await;
     Some(fetched)
 }
 
@@ -89,14 +96,26 @@ async fn abandoned_fill_lease_expires() {
     let took = Duration::from_millis(300);
     let refresh = Duration::ZERO;
     let options = FillOptions { lease_ttl: took, wait_until: started, refresh };
-    let (_, lease) =
-        cluster.at(1).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    let (_, lease) = cluster
+        .at(1)
+        .fill_leases()
+        .read_or_fill(read("k"), options, RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     let FillLease::Granted(token) = lease else { panic!("{lease:?}") };
-    let (_, other) =
-        cluster.at(2).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    let (_, other) = cluster
+        .at(2)
+        .fill_leases()
+        .read_or_fill(read("k"), options, RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     assert!(other == FillLease::Busy || started.elapsed() > took);
     assert_eq!(get(cluster.at(2), "k", &origin, 0).await, Some(0));
-    let late = cluster.at(1).fill_leases().write_filled(value("k", 9, &[]), token, within(LONG)).await;
+    let late = cluster
+        .at(1)
+        .fill_leases()
+        .write_filled(value("k", 9, &[]), token, RequestContext::internal(within(LONG)))
+        .await;
     assert!(late.is_err(), "{late:?}");
     assert_eq!(get(cluster.at(1), "k", &origin, 0).await, Some(0));
 }
@@ -109,12 +128,17 @@ async fn refresh_ahead_and_negative_caching() {
     // A reader gets the lease for an existing key if less than `refresh` of its TTL remains.
     let read_or_fill = async |node, refresh| {
         let options = FillOptions { lease_ttl: LONG, wait_until: Instant::now(), refresh };
-        cluster.at(node).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap()
+        cluster
+            .at(node)
+            .fill_leases()
+            .read_or_fill(read("k"), options, RequestContext::internal(within(LONG)))
+            .await
+            .unwrap()
     };
     let Set { key, content, .. } = value("k", 1, &[]);
     let expiry = Expiry::AfterMs(LONG.as_millis() as u64);
     let set = Set { key: key.clone(), value: "1".into(), content, expiry, condition: Condition::None };
-    cluster.at(1).write(Command::Set(set), within(LONG)).await.unwrap();
+    cluster.at(1).write(Command::Set(set), RequestContext::internal(within(LONG))).await.unwrap();
     assert_eq!(read_or_fill(1, Duration::ZERO).await.1, FillLease::NotNeeded);
     assert_eq!(read_or_fill(1, Duration::from_millis(1)).await.1, FillLease::NotNeeded);
     let (found, lease) = read_or_fill(2, LONG).await;
@@ -126,7 +150,7 @@ async fn refresh_ahead_and_negative_caching() {
     cluster
         .at(2)
         .fill_leases()
-        .write_absent(&key, ttl_ms, Tags::default(), Some(token), within(LONG))
+        .write_absent(&key, ttl_ms, Tags::default(), Some(token), RequestContext::internal(within(LONG)))
         .await
         .unwrap();
     let (found, lease) = read_or_fill(1, LONG).await;
@@ -135,13 +159,16 @@ async fn refresh_ahead_and_negative_caching() {
         cluster
             .at(1)
             .fill_leases()
-            .write_absent(&key, ttl_ms, Tags::default(), Some(token), within(LONG))
+            .write_absent(&key, ttl_ms, Tags::default(), Some(token), RequestContext::internal(within(LONG)))
             .await
             .is_err()
     );
     cluster
         .at(1)
-        .write(Command::Delete(Delete { key, condition: Condition::None }), within(LONG))
+        .write(
+            Command::Delete(Delete { key, condition: Condition::None }),
+            RequestContext::internal(within(LONG)),
+        )
         .await
         .unwrap();
     assert!(matches!(read_or_fill(1, LONG).await.1, FillLease::Granted(_)));
@@ -162,13 +189,13 @@ impl Removal {
         let invalidation = match self {
             Self::Deleted => {
                 let delete = Command::Delete(Delete { key: key("k"), condition: Condition::None });
-                let done = node.write(delete, within(LONG)).await;
+                let done = node.write(delete, RequestContext::internal(within(LONG))).await;
                 return done.is_ok_and(|done| matches!(done.reply, Reply::Deleted { .. }));
             }
             Self::Tagged => Invalidation::Tag(0, "red".into()),
             Self::Prefixed => Invalidation::Prefix(0, "".into()),
         };
-        node.invalidate(vec![invalidation], within(LONG)).await.is_ok()
+        node.invalidate(vec![invalidation], RequestContext::internal(within(LONG))).await.is_ok()
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_api::error::Result;
 use quorate_api::types::OperationState;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Read, ReadOk};
+use quorate_node::{Read, ReadOk, RequestContext};
 use quorate_primitives::GroupId;
 use quorate_state::command::{Command, Expiry, TxnId};
 use quorate_state::map::ValuePart;
@@ -78,11 +78,13 @@ async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     // The hash tag puts the missing key into the slot of the written one.
     let missing = key(&format!("{{{written}}}missing"));
     let watch = Read::new(missing.clone(), Consistency::Linearizable, ValuePart::Metadata);
-    let unchanged = node.read(watch, within(LONG)).await.unwrap().unchanged();
+    let unchanged = node.read(watch, RequestContext::internal(within(LONG))).await.unwrap().unchanged();
 
     // This read waits until the transaction is resolved.
     read(node, &written, Consistency::Linearizable).await.unwrap();
-    assert!(node.are_unchanged(&[(missing, unchanged)], within(LONG)).await.unwrap());
+    assert!(
+        node.are_unchanged(&[(missing, unchanged)], RequestContext::internal(within(LONG))).await.unwrap()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -133,7 +135,11 @@ async fn reads_in_several_groups_see_continuous_writes_in_order() {
     let writer = async {
         for value in 1..u64::MAX {
             for name in [&a, &b] {
-                cluster.at(1).write(set(name, value.to_string()), within(LONG)).await.unwrap();
+                cluster
+                    .at(1)
+                    .write(set(name, value.to_string()), RequestContext::internal(within(LONG)))
+                    .await
+                    .unwrap();
             }
         }
     };
@@ -142,8 +148,10 @@ async fn reads_in_several_groups_see_continuous_writes_in_order() {
     let reader = async {
         for round in 0..45 {
             let node = cluster.at(round % 3 + 1);
-            let pipeline = numbers(node.read_pipeline(&reads, 2, within(LONG)).await.results);
-            let snapshot = numbers(node.read_consistent(&reads, within(LONG)).await);
+            let pipeline =
+                numbers(node.read_pipeline(&reads, 2, RequestContext::internal(within(LONG))).await.results);
+            let snapshot =
+                numbers(node.read_consistent(&reads, RequestContext::internal(within(LONG))).await);
             assert!(pipeline.is_sorted(), "{pipeline:?}");
             assert!((snapshot[0]..=snapshot[0] + 1).contains(&snapshot[1]), "{snapshot:?}");
         }

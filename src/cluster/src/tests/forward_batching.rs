@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
+use quorate_node::RequestContext;
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded};
 use quorate_primitives::time::GroupTime;
@@ -35,7 +36,7 @@ async fn two_at_once(
         single.control().requests.writer.write_group(
             REMOTE_GROUP,
             Batch::new(&[append(key, "x")]),
-            within(TIMEOUT),
+            RequestContext::internal(within(TIMEOUT)),
         )
     };
     let (one, other) = tokio::join!(write("one"), write("other"));

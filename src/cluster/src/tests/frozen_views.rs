@@ -2,6 +2,7 @@
 //! them.
 
 use bytes::Bytes;
+use quorate_node::RequestContext;
 use quorate_node::deadline::Deadline;
 use quorate_state::collection::Collection;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
@@ -50,7 +51,11 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         harness::write(owner, set(vec![1; VALUE_BYTES].into(), Content::Octets)).await.unwrap();
         until("the fetch is charged", || retained() >= VALUE_BYTES).await;
 
-        let parts = other.mirror().parts("default", &Bytes::from("large"), None, within(LONG)).await.unwrap();
+        let parts = other
+            .mirror()
+            .parts("default", &Bytes::from("large"), None, RequestContext::internal(within(LONG)))
+            .await
+            .unwrap();
         harness::write(owner, delete).await.unwrap();
         until("the transfer is charged", || retained() >= 2 * VALUE_BYTES).await;
         drop((fetched, parts));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Read, WriteOk};
+use quorate_node::{Read, RequestContext, WriteOk};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::ValuePart;
 
@@ -34,7 +34,7 @@ pub(super) fn delete(name: &str) -> Command {
 }
 
 pub(super) async fn write(node: &ClusterNode, command: Command) -> Result<WriteOk> {
-    node.write(command, within(Duration::from_secs(5))).await
+    node.write(command, RequestContext::internal(within(Duration::from_secs(5)))).await
 }
 
 /// Reads a key's value through a node.
@@ -44,6 +44,6 @@ pub(super) async fn read(
     consistency: Consistency,
 ) -> Result<Option<bytes::Bytes>> {
     let read = Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Full };
-    let found = node.read(read, within(Duration::from_secs(5))).await?;
+    let found = node.read(read, RequestContext::internal(within(Duration::from_secs(5)))).await?;
     Ok(found.entry.map(|entry| entry.value))
 }

@@ -9,7 +9,7 @@ use futures_util::future::join;
 use quorate_api::error::Result;
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_node::metadata::META_GROUP;
-use quorate_node::{Acknowledge, Consistency, Read, Write, WriteOk};
+use quorate_node::{Acknowledge, Consistency, Read, RequestContext, Write, WriteOk};
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{
     Command, Condition, Guarded, IdempotentRequest, Incr, RecordTerms, Rejection, Reply, Txn, encode_commands,
@@ -40,7 +40,7 @@ pub(super) async fn write_keyed(
 ) -> Result<WriteOk> {
     let scope = RecordScope { namespace: "default", first_key: command.key().unwrap(), position: None };
     let idempotency = Some(key.request(scope, &encode_commands([&command])));
-    node.write(Write { idempotency, ..command.into() }, within(LONG)).await
+    node.write(Write { idempotency, ..command.into() }, RequestContext::internal(within(LONG))).await
 }
 
 /// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
@@ -84,7 +84,7 @@ async fn a_counter_counts_each_request_once() {
     }
 
     // Adding 0 reads the counter.
-    let total = cluster.at(1).write(incr("hits", 0), within(LONG)).await.unwrap();
+    let total = cluster.at(1).write(incr("hits", 0), RequestContext::internal(within(LONG))).await.unwrap();
     let Reply::Written(written) = total.reply else { panic!("{total:?}") };
     assert_eq!(written.value.unwrap(), sum.load(SeqCst).to_string());
 }
@@ -112,7 +112,8 @@ async fn idempotency_key_covers_one_request_in_any_groups() {
     for (name, reply) in [one, other].iter().zip(replies) {
         let Reply::Written(written) = reply else { panic!("{reply:?}") };
         let read = Read::new(key(name), Consistency::Linearizable, ValuePart::Full);
-        let entry = cluster.at(3).read(read, within(LONG)).await.unwrap().entry.unwrap();
+        let entry =
+            cluster.at(3).read(read, RequestContext::internal(within(LONG))).await.unwrap().entry.unwrap();
         assert_eq!((entry.version, &entry.value[..]), (written.version, &b"1"[..]));
     }
 }
@@ -126,7 +127,10 @@ async fn remember_tomorrow(node: &ClusterNode) -> ClusterTime {
 
     // This bypasses the node's check of the stated time. The record expires in the entry that stores it.
     let command = Command::Guarded(Guarded::new(incr("k", 1), None, Some(Box::new(request))));
-    node.requests().write(&command, Acknowledge::AfterCommit, within(LONG)).await.unwrap();
+    node.requests()
+        .write(&command, Acknowledge::AfterCommit, RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     tomorrow
 }
 

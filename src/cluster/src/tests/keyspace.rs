@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::error::{ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{KeyCount, Scan, ScanPage, Scope};
+use quorate_node::{KeyCount, RequestContext, Scan, ScanPage, Scope};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::slot::slot_of;
 use quorate_state::command::{Command, Expiry, Set};
@@ -29,7 +29,10 @@ async fn pages(node: &ClusterNode, scope: Scope, limit: usize, prefix: &[u8]) ->
     let mut pages = Vec::new();
     let mut cursor = 0;
     loop {
-        let page = node.scan_prefix(scan(scope, cursor, limit), prefix, within(TIMEOUT)).await.unwrap();
+        let page = node
+            .scan_prefix(scan(scope, cursor, limit), prefix, RequestContext::internal(within(TIMEOUT)))
+            .await
+            .unwrap();
         cursor = page.next;
         pages.push(page);
         if cursor == 0 {
@@ -40,7 +43,7 @@ async fn pages(node: &ClusterNode, scope: Scope, limit: usize, prefix: &[u8]) ->
 
 /// How many keys there are.
 async fn counted(node: &ClusterNode, scope: Scope) -> Result<u64> {
-    let counts = node.count(scope, within(TIMEOUT)).await?;
+    let counts = node.count(scope, RequestContext::internal(within(TIMEOUT))).await?;
     Ok(counts.get(&DEFAULT_NAMESPACE).map_or(0, |counts| counts.keys))
 }
 
@@ -64,7 +67,10 @@ async fn scan_covers_all_groups_in_order_from_any_cursor() {
     let single = SingleNode::start().await;
     let node = &single.node;
     assert_eq!(names(node, Scope::All, b"").await, Vec::<Key>::new());
-    assert_eq!(node.random_key(DEFAULT_NAMESPACE, Scope::All, within(TIMEOUT)).await, Ok(None));
+    assert_eq!(
+        node.random_key(DEFAULT_NAMESPACE, Scope::All, RequestContext::internal(within(TIMEOUT))).await,
+        Ok(None)
+    );
     let keys = fill(node, 60).await;
     for limit in [1, 7, 100] {
         let pages = pages(node, Scope::All, limit, b"").await;
@@ -75,9 +81,13 @@ async fn scan_covers_all_groups_in_order_from_any_cursor() {
         assert_eq!(found.collect::<Vec<_>>(), keys, "limit {limit}");
     }
     let middle = Position::of(&keys[30]).to_number();
-    let rest = node.scan(scan(Scope::All, middle, 100), within(TIMEOUT)).await.unwrap();
+    let rest =
+        node.scan(scan(Scope::All, middle, 100), RequestContext::internal(within(TIMEOUT))).await.unwrap();
     assert_eq!(rest.found.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), keys[30..]);
-    let nonsense = node.scan(scan(Scope::All, u64::MAX, 10), within(TIMEOUT)).await.unwrap_err();
+    let nonsense = node
+        .scan(scan(Scope::All, u64::MAX, 10), RequestContext::internal(within(TIMEOUT)))
+        .await
+        .unwrap_err();
     assert_eq!((nonsense.kind, nonsense.outcome), (ErrorKind::BadRequest, None));
 }
 
@@ -96,7 +106,7 @@ async fn slots_prefixes_values_and_counts() {
     let count = async |scope| counted(node, scope).await;
     assert_eq!((count(Scope::All).await, count(slot).await), (Ok(5), Ok(2)));
     let with_values = Scan { values: true, ..scan(Scope::All, 0, 10) };
-    let page = node.scan(with_values, within(TIMEOUT)).await.unwrap();
+    let page = node.scan(with_values, RequestContext::internal(within(TIMEOUT))).await.unwrap();
     assert!(
         page.found.iter().all(|(key, entry)| entry.as_ref().unwrap().value == key.user_key()),
         "{page:?}"
@@ -116,7 +126,9 @@ async fn random_key_reaches_every_key_in_one_slot() {
     let deadline = within(TIMEOUT);
     while sampled.len() < tagged.len() {
         assert!(tokio::time::Instant::now() < deadline, "only {sampled:?} were sampled");
-        sampled.extend(node.random_key(DEFAULT_NAMESPACE, Scope::All, deadline).await.unwrap());
+        sampled.extend(
+            node.random_key(DEFAULT_NAMESPACE, Scope::All, RequestContext::internal(deadline)).await.unwrap(),
+        );
     }
     assert_eq!(sampled, tagged);
 }
@@ -131,7 +143,7 @@ async fn count_reports_expiring_keys_and_average_ttl() {
         let Command::Set(set) = harness::set(&format!("key:{number}"), "v") else { panic!("it sets") };
         harness::write(node, Command::Set(Set { expiry: Expiry::AfterMs(ttl_ms), ..set })).await.unwrap();
     }
-    let counts = node.count(Scope::All, within(TIMEOUT)).await.unwrap();
+    let counts = node.count(Scope::All, RequestContext::internal(within(TIMEOUT))).await.unwrap();
     let KeyCount { keys, expiring, ttl_ms, .. } = counts[&DEFAULT_NAMESPACE];
     assert_eq!((keys, expiring), (10, 3));
     let passed_ms = TIMEOUT.as_millis() as u64;
@@ -189,15 +201,19 @@ async fn a_flush_drops_the_keys_of_its_scope() {
     .await;
     let keys = fill(cluster.at(1), 40).await;
     let node = cluster.at(2);
-    node.flush(Some(DEFAULT_NAMESPACE), Scope::LedHere, within(TIMEOUT)).await.unwrap();
+    node.flush(Some(DEFAULT_NAMESPACE), Scope::LedHere, RequestContext::internal(within(TIMEOUT)))
+        .await
+        .unwrap();
     let left: Vec<Key> =
         keys.into_iter().filter(|key| !node.storage().leads(node.group_of(key).unwrap())).collect();
     assert_eq!(names(cluster.at(3), Scope::All, b"").await, left);
     let slot = left[0].slot();
-    node.flush(Some(DEFAULT_NAMESPACE), Scope::Slot(slot), within(TIMEOUT)).await.unwrap();
+    node.flush(Some(DEFAULT_NAMESPACE), Scope::Slot(slot), RequestContext::internal(within(TIMEOUT)))
+        .await
+        .unwrap();
     let left: Vec<Key> = left.into_iter().filter(|key| key.slot() != slot).collect();
     assert_eq!(names(cluster.at(3), Scope::All, b"").await, left);
-    node.flush(Some(DEFAULT_NAMESPACE), Scope::All, within(TIMEOUT)).await.unwrap();
+    node.flush(Some(DEFAULT_NAMESPACE), Scope::All, RequestContext::internal(within(TIMEOUT))).await.unwrap();
     assert_eq!(counted(cluster.at(1), Scope::All).await, Ok(0));
     assert!(cluster.at(1).status().ready().ready, "a flush must not delete the cluster metadata");
 }

@@ -1,6 +1,7 @@
 //! Commands that are written as several log entries.
 
 use quorate_config::read_consistency::Consistency;
+use quorate_node::RequestContext;
 use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_state::command::{Append, Command, Condition, Content, Reply};
 
@@ -23,7 +24,8 @@ async fn large_append_is_applied_once_although_its_leader_stops() {
         condition: Condition::None,
     });
     let writer = node.clone();
-    let writing = tokio::spawn(async move { writer.write(append, within(LONG)).await });
+    let writing =
+        tokio::spawn(async move { writer.write(append, RequestContext::internal(within(LONG))).await });
 
     // Each log entry *stages* one chunk of the command in the map, until the command is complete.
     until("some chunks are staged", || replica.map().read().bytes() >= CHUNK_BYTES as u64).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Fence, LockInfo, LockResult, LockWait, Read, Write, WriteOk, lock_key};
+use quorate_node::{Fence, LockInfo, LockResult, LockWait, Read, RequestContext, Write, WriteOk, lock_key};
 use quorate_primitives::key::Key;
 use quorate_state::command::{
     AcquireLock, Append, Command, Condition, Content, Rejection, ReleaseLock, Reply,
@@ -38,18 +38,22 @@ struct Work {
 
 async fn acquire(node: &ClusterNode, lock: &Key, owner: &str, ttl_ms: u64) -> Result<LockResult> {
     let command = Command::AcquireLock(AcquireLock::new(lock.clone(), owner.to_owned(), ttl_ms));
-    LockResult::of(node.locks().acquire(command.into(), LockWait::until(within(LONG)), within(LONG)).await?)
+    LockResult::of(
+        node.locks()
+            .acquire(command.into(), LockWait::until(within(LONG)), RequestContext::internal(within(LONG)))
+            .await?,
+    )
 }
 
 async fn release(node: &ClusterNode, lock: &Key, owner: &str) -> Result<WriteOk> {
     let release = ReleaseLock { key: lock.clone(), owner: owner.to_owned() };
-    node.write(Command::ReleaseLock(release), within(LONG)).await
+    node.write(Command::ReleaseLock(release), RequestContext::internal(within(LONG))).await
 }
 
 /// Appends a fencing token to the log, provided that the lock still has that token.
 async fn append_fenced(node: &ClusterNode, log: &Key, lock: &Key, number: u64) -> Result<WriteOk> {
     let fence = Some(Box::new(Fence { lock: lock.clone(), number }));
-    node.write(Write { fence, ..append(log, number).into() }, within(LONG)).await
+    node.write(Write { fence, ..append(log, number).into() }, RequestContext::internal(within(LONG))).await
 }
 
 fn append(log: &Key, fence: u64) -> Command {
@@ -111,7 +115,8 @@ async fn fences_only_grow(lock: &str, log: &str) {
     let consistency = Consistency::Linearizable;
     let part = ValuePart::Full;
     let read = Read { key: work.log.clone(), consistency, max_staleness: None, part };
-    let found = cluster.at(1).read(read, within(LONG)).await.unwrap().entry.unwrap();
+    let found =
+        cluster.at(1).read(read, RequestContext::internal(within(LONG))).await.unwrap().entry.unwrap();
     let fences: Vec<u64> = std::str::from_utf8(&found.value)
         .unwrap()
         .split_whitespace()

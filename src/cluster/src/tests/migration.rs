@@ -9,7 +9,7 @@ use quorate_api::types::{Operation, OperationKind, OperationState};
 use quorate_config::namespace::EvictionPolicy;
 use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::new_operation;
-use quorate_node::{Read, ReadOk, Scope};
+use quorate_node::{Read, ReadOk, RequestContext, Requesters, Scope};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_primitives::slot::SLOTS;
@@ -39,7 +39,7 @@ fn add(key: Key) -> Command {
 
 async fn read(node: &ClusterNode, key: Key, consistency: Consistency) -> Result<ReadOk> {
     let read = Read { key, consistency, max_staleness: None, part: ValuePart::Full };
-    node.read(read, within(LONG)).await
+    node.read(read, RequestContext::internal(within(LONG))).await
 }
 
 async fn value(node: &ClusterNode, key: Key) -> u64 {
@@ -75,7 +75,8 @@ async fn slots_migrate_under_concurrent_writes() {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let done = node.write(add(counter(number)), within(LONG)).await.unwrap();
+                let done =
+                    node.write(add(counter(number)), RequestContext::internal(within(LONG))).await.unwrap();
                 let Reply::Written(written) = done.reply else { panic!("{done:?}") };
                 assert!(written.version > newest[number], "versions of a key grow");
                 newest[number] = written.version;
@@ -137,7 +138,7 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
         for number in 0..COUNTERS {
             harness::write(node, add(counter(number))).await.unwrap();
         }
-        node.flush(None, Scope::All, within(LONG)).await.unwrap();
+        node.flush(None, Scope::All, RequestContext::internal(within(LONG))).await.unwrap();
         for number in 0..COUNTERS {
             let found = read(cluster.at((round + 1) % 3 + 1), counter(number), Consistency::Linearizable);
             assert_eq!(found.await.unwrap().entry, None, "counter {number} after round {round}");
@@ -155,7 +156,7 @@ async fn migration_to_a_small_group_evicts_nothing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     node.namespaces()
-        .change("default", |own| own.eviction = Some(EvictionPolicy::VolatileS3Fifo))
+        .change(Requesters::NONE, "default", |own| own.eviction = Some(EvictionPolicy::VolatileS3Fifo))
         .await
         .unwrap();
     let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
@@ -247,7 +248,7 @@ async fn adding_and_removing_groups_redistributes_slots() {
         let is_gone = |group| other.control.storage.replicas.get(group).is_none();
         until("the replicas are gone", || is_gone(1) && is_gone(4)).await;
         let keys = other
-            .count(Scope::All, within(LONG))
+            .count(Scope::All, RequestContext::internal(within(LONG)))
             .await
             .unwrap()
             .values()
@@ -258,8 +259,8 @@ async fn adding_and_removing_groups_redistributes_slots() {
     for number in 0..COUNTERS {
         assert_eq!(value(node, counter(number)).await, 1);
     }
-    node.flush(None, Scope::All, within(LONG)).await.unwrap();
-    assert!(node.count(Scope::All, within(LONG)).await.unwrap().is_empty());
+    node.flush(None, Scope::All, RequestContext::internal(within(LONG))).await.unwrap();
+    assert!(node.count(Scope::All, RequestContext::internal(within(LONG))).await.unwrap().is_empty());
     assert!(node.migration().remove_group(1).await.is_err(), "a removed group's id is not reused");
 }
 

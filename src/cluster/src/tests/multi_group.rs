@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_config::read_consistency::Consistency;
-use quorate_node::Read;
+use quorate_node::{Read, RequestContext};
 use quorate_state::command::Reply;
 use quorate_state::map::ValuePart;
 
@@ -27,8 +27,10 @@ async fn results_are_in_request_order_and_writes_in_key_order() {
     let requests = || (0..ROUNDS).flat_map(|round| (0..KEYS).map(move |number| (round, number)));
     let commands =
         requests().map(|(round, number)| append(&name(number), &format!("{round}{}", name(number))));
-    let written =
-        single.node.write_many(&commands.collect::<Vec<_>>(), within(Duration::from_secs(10))).await;
+    let written = single
+        .node
+        .write_many(&commands.collect::<Vec<_>>(), RequestContext::internal(within(Duration::from_secs(10))))
+        .await;
     for ((round, number), written) in requests().zip(written) {
         let Ok(Reply::Written(written)) = written.map(|ok| ok.reply) else { panic!("{round}/{number}") };
         assert_eq!(written.len as usize, (round + 1) * (1 + name(number).len()), "{round}/{number}");
@@ -39,7 +41,7 @@ async fn results_are_in_request_order_and_writes_in_key_order() {
             Read { key: key(&name(number)), consistency, max_staleness: None, part: ValuePart::Full }
         })
         .collect();
-    let found = single.node.read_many(reads, within(Duration::from_secs(10))).await;
+    let found = single.node.read_many(reads, RequestContext::internal(within(Duration::from_secs(10)))).await;
     for (number, found) in found.into_iter().enumerate() {
         let expected: String = (0..ROUNDS).map(|round| format!("{round}{}", name(number))).collect();
         let entry = found.unwrap().entry;

@@ -2,6 +2,7 @@
 
 use quorate_api::health::HealthState;
 use quorate_api::types::{ConsistencyView, OperationState};
+use quorate_node::RequestContext;
 use quorate_primitives::time::{GroupTime, UnixTime};
 use quorate_state::command::BatchBuilder;
 
@@ -63,7 +64,11 @@ async fn change(node: &ClusterNode, changes: &[(&str, Option<&str>)]) -> Result<
     let changes: SettingChanges =
         changes.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect();
     node.settings()
-        .change(&changes, TinyMemory::Refused, tokio::time::Instant::now() + node.request_timeout())
+        .change(
+            &changes,
+            TinyMemory::Refused,
+            RequestContext::internal(tokio::time::Instant::now() + node.request_timeout()),
+        )
         .await
         .map_err(|error| error.detail)
 }

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use quorate_api::error::Result;
 use quorate_api::types::OperationState;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Acknowledge, Completed, Order, Read, Stop, WriteOk};
+use quorate_node::{Acknowledge, Completed, Order, Read, RequestContext, Stop, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Get, Incr, Rejection, Rename, Reply, Txn};
 use quorate_state::map::ValuePart;
@@ -37,7 +37,14 @@ fn beside(other: &Key, name: &str) -> Key {
 }
 
 async fn pipeline(node: &ClusterNode, commands: &[Command]) -> Vec<Result<WriteOk>> {
-    node.write_pipeline(commands, Order::Pipeline, Acknowledge::AfterCommit, within(LONG)).await.results
+    node.write_pipeline(
+        commands,
+        Order::Pipeline,
+        Acknowledge::AfterCommit,
+        RequestContext::internal(within(LONG)),
+    )
+    .await
+    .results
 }
 
 /// Executes all commands, resubmitting those that were cut off.
@@ -53,7 +60,7 @@ async fn replies(node: &ClusterNode, commands: &[Command]) -> Vec<Reply> {
 
 async fn counter(node: &ClusterNode, key: &Key) -> usize {
     let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
-    let found = node.read(read, within(LONG)).await.unwrap().entry;
+    let found = node.read(read, RequestContext::internal(within(LONG))).await.unwrap().entry;
     found.map_or(0, |entry| std::str::from_utf8(&entry.value).unwrap().parse().unwrap())
 }
 
@@ -80,7 +87,7 @@ async fn pipelines_keep_their_order_beside_locks_and_slot_migrations() {
     let locker = cluster.at(2).clone();
     let locker = tokio::spawn(async move {
         loop {
-            locker.write(locking.clone(), within(LONG)).await.unwrap();
+            locker.write(locking.clone(), RequestContext::internal(within(LONG))).await.unwrap();
         }
     });
     let reader = cluster.at(3).clone();
@@ -151,15 +158,21 @@ async fn large_replies_cut_off_a_suffix_that_has_not_taken_effect() {
     let node = &single.node;
     let keys = one_of_each_group(node);
     for key in &keys {
-        node.write(set(key, vec![b'x'; 1 << 20]), within(LONG)).await.unwrap();
+        node.write(set(key, vec![b'x'; 1 << 20]), RequestContext::internal(within(LONG))).await.unwrap();
     }
     let count = beside(&keys[0], "count");
 
     // The reads would return 64 MiB, which exceeds the limit on a pipeline's replies.
     let commands: Vec<Command> =
         keys.iter().cycle().take(64).flat_map(|key| [incr(&count), get(key)]).collect();
-    let Completed { results, stop } =
-        node.write_pipeline(&commands, Order::Pipeline, Acknowledge::AfterCommit, within(LONG)).await;
+    let Completed { results, stop } = node
+        .write_pipeline(
+            &commands,
+            Order::Pipeline,
+            Acknowledge::AfterCommit,
+            RequestContext::internal(within(LONG)),
+        )
+        .await;
     let executed = results.len();
     assert!((1..commands.len()).contains(&executed), "{executed}");
     assert!(

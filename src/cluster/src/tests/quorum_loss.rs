@@ -9,6 +9,7 @@ use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;
 use quorate_node::storage::{IdentityFile, PendingRecovery};
+use quorate_node::{RequestContext, Requesters};
 use quorate_primitives::time::GroupTime;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Prepare, Txn, TxnId};
@@ -79,7 +80,7 @@ async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
     cluster.stop(1).await;
     cluster.stop(5).await;
     // The quorum needs node 2.
-    cluster.at(2).write(set("key", "new"), within(LONG)).await.unwrap();
+    cluster.at(2).write(set("key", "new"), RequestContext::internal(within(LONG))).await.unwrap();
     for node in [2, 3, 4] {
         cluster.stop(node).await;
     }
@@ -124,7 +125,7 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
         .map(|(group, prefix)| name_in(cluster.at(5), group, prefix));
     cluster.stop(1).await;
     for name in [&lost, &locked, &free] {
-        cluster.at(5).write(set(name, "old"), within(LONG)).await.unwrap();
+        cluster.at(5).write(set(name, "old"), RequestContext::internal(within(LONG))).await.unwrap();
     }
 
     // Group 1 loses its quorum. The transaction below locks a key in group 2, and cannot be resolved
@@ -133,7 +134,11 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     let node = cluster.at(5);
     let lock = Prepare::lock(TxnId(7), Txn::new(Vec::new(), vec![set(&locked, "new")]));
     let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: GroupTime::MAX, ..lock });
-    node.requests().writer.write_group(2, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+    node.requests()
+        .writer
+        .write_group(2, Batch::new(&[prepare]), RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     until("group 1 is down", || [2, 4, 5].iter().all(|&id| cluster.at(id).requests().router.is_down(1)))
         .await;
     for error in [
@@ -148,7 +153,7 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     let recovery = timeout(50 * ROUTE_PAUSE, proposal.recover(within(LONG))).await;
     assert!(recovery.is_err(), "an outcome is given up before its deadline: {recovery:?}");
     drop(proposal);
-    node.write(set(&free, "new"), within(LONG)).await.unwrap();
+    node.write(set(&free, "new"), RequestContext::internal(within(LONG))).await.unwrap();
     let leader = cluster.at(cluster.leader(2).await).storage().replica(2).unwrap();
     assert_eq!(leader.status().view(false).locks_wait_for, [1]);
     drop(leader);
@@ -178,8 +183,12 @@ async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
     cluster.stop(1).await;
     cluster.stop(3).await;
     until("group 1 is down", || cluster.at(5).requests().router.is_down(1)).await;
-    let error =
-        cluster.at(5).namespaces().change("sessions", |own| own.ttl_max_ms = Some(9)).await.unwrap_err();
+    let error = cluster
+        .at(5)
+        .namespaces()
+        .change(Requesters::NONE, "sessions", |own| own.ttl_max_ms = Some(9))
+        .await
+        .unwrap_err();
     assert!(error.detail.contains("have not reached group 1 ("), "{error}");
     assert_eq!(error.outcome, Some(Outcome::Unknown));
     cluster.restart(3).await;
@@ -202,15 +211,23 @@ async fn recovery_takes_the_namespaces_that_only_a_data_group_has() {
     lost.namespaces_created = 1;
     lost.namespace_epochs.record_change(1024);
     let survivor = cluster.leader(1).await;
-    cluster.at(survivor).requests().send_namespaces(&lost, &[1], within(LONG)).await.unwrap();
+    cluster
+        .at(survivor)
+        .requests()
+        .send_namespaces(&lost, &[1], RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     let others: Vec<NodeId> = (1..=3).filter(|node| *node != survivor).collect();
     for node in 1..=3 {
         cluster.stop(node).await;
     }
     let plan = plan(&cluster, &[survivor], &others).await.unwrap();
     recover(&mut cluster, &plan).await;
-    assert_eq!(cluster.at(survivor).namespace("orders"), Ok(1024));
-    assert_eq!(cluster.at(survivor).namespaces().change("next", |_| {}).await.unwrap().db, 1025);
+    assert_eq!(cluster.at(survivor).namespace("orders", Requesters::NONE), Ok(1024));
+    assert_eq!(
+        cluster.at(survivor).namespaces().change(Requesters::NONE, "next", |_| {}).await.unwrap().db,
+        1025
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_api::error::{ErrorKind, Result};
 use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
-use quorate_node::LoadedKey;
 use quorate_node::limits::ORIGIN_FAILURES_MAX;
+use quorate_node::{LoadedKey, RequestContext, Requesters};
 use quorate_primitives::key::Key;
 use quorate_state::command::AcquireLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -82,18 +82,28 @@ async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
     let cluster = TestCluster::of(3, |config| config.value_max = 1 << 20).await;
     let loader = Some(settings);
     let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
-    cluster.at(1).namespaces().change("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
-    let knows =
-        |node: &ClusterNode| node.namespace("loaded").is_ok_and(|id| node.read_through().has_loader(id));
+    cluster
+        .at(1)
+        .namespaces()
+        .change(Requesters::NONE, "loaded", |own| *own = namespace_settings.clone())
+        .await
+        .unwrap();
+    let knows = |node: &ClusterNode| {
+        node.namespace("loaded", Requesters::NONE).is_ok_and(|id| node.read_through().has_loader(id))
+    };
     until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
-    let namespace = cluster.at(1).namespace("loaded").unwrap();
+    let namespace = cluster.at(1).namespace("loaded", Requesters::NONE).unwrap();
     (cluster, namespace)
 }
 
 /// Returns whether this call has fetched and stored the key.
 async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
     let key = Key::new(namespace, name.as_bytes()).unwrap();
-    node.read_through().load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
+    node.read_through()
+        .load(&[key], RequestContext::internal(within(LONG)))
+        .await
+        .remove(0)
+        .map(|loaded| loaded == LoadedKey::Stored)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -129,7 +139,7 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
     // Node 3 takes the key's fill lease, the exclusive right to fetch it, for an hour.
     let key = Key::new(namespace, b"a").unwrap().fill_lease();
     let lease = AcquireLock::new(key, "3".to_owned(), 3_600_000);
-    cluster.at(3).locks().try_acquire(lease, within(LONG)).await.unwrap();
+    cluster.at(3).locks().try_acquire(lease, RequestContext::internal(within(LONG))).await.unwrap();
     cluster.stop(3).await;
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));
     assert_eq!(origin.fetches.load(SeqCst), 1);
@@ -145,7 +155,12 @@ async fn only_a_namespace_that_fails_open_reads_the_origin_without_a_majority() 
         cluster.stop(3).await;
         let load = async |name: &str| {
             let key = Key::new(namespace, name.as_bytes()).unwrap();
-            cluster.at(1).read_through().load(&[key], within(Duration::from_secs(2))).await.remove(0)
+            cluster
+                .at(1)
+                .read_through()
+                .load(&[key], RequestContext::internal(within(Duration::from_secs(2))))
+                .await
+                .remove(0)
         };
         if !fail_open {
             assert!(load("a").await.is_err());

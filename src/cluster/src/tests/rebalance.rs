@@ -9,6 +9,7 @@ use quorate_api::types::{MoveKind, OperationKind, OperationState, RebalanceSetti
 use quorate_config::Config;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
+use quorate_node::{RequestContext, Requesters};
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{GroupId, NodeId};
 use tokio::time::Instant;
@@ -107,7 +108,7 @@ async fn learner_of_an_interrupted_addition_is_removed_but_a_requested_one_stays
     };
     replica.members().add_learner(abandoned).await.unwrap();
     // Clear the record of operations, so that the test need not wait until they are old.
-    node.control.metadata.modify(|metadata| metadata.operations.clear()).await.unwrap();
+    node.control.metadata.modify(Requesters::NONE, |metadata| metadata.operations.clear()).await.unwrap();
     drop(changing);
     until("the abandoned learner is gone", || replica.status().summary().learners == [requested]).await;
     until("its replica is deleted", || cluster.at(abandoned).control.storage.replicas.get(1).is_none()).await;
@@ -125,7 +126,7 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
         metadata.record(new_operation(1, OperationKind::Other, None, None));
         Ok(MetadataChange::Write(()))
     };
-    node.control.metadata.update(wrong).await.unwrap();
+    node.control.metadata.update(Requesters::NONE, wrong).await.unwrap();
     until("the metadata is corrected", || {
         let metadata = metadata(node);
         !metadata.operations.is_empty() && metadata.groups.values().all(|nodes| nodes.iter().eq(&[1, 2, 3]))
@@ -160,7 +161,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
         metadata.rebalances = true;
         Ok(MetadataChange::Write(metadata.begin_migration(&spread)))
     };
-    assert!(node.control.metadata.update(begin).await.unwrap());
+    assert!(node.control.metadata.update(Requesters::NONE, begin).await.unwrap());
     assert_eq!(node.operations().cancel(&spread.id).await.unwrap().detail, "cancelled");
     // Leaders move only in an iteration of the rebalancer that has decided not to move slots.
     for group in 1..=3 {
@@ -210,7 +211,7 @@ async fn interrupted_growth_is_completed() {
         metadata.size_for(3, 3);
         Ok(MetadataChange::Write(metadata.add_group(2)))
     };
-    assert_eq!(node.control.metadata.update(interrupt).await.unwrap(), Some(2));
+    assert_eq!(node.control.metadata.update(Requesters::NONE, interrupt).await.unwrap(), Some(2));
     until("each node has a third of the slots", || {
         let metadata = metadata(node);
         let nodes: BTreeSet<_> = metadata.groups.values().flatten().collect();
@@ -239,7 +240,9 @@ async fn default_cluster_keeps_one_data_group_when_it_is_full() {
     let value = Bytes::from(vec![b'v'; 16 << 10]);
     let deadline = Instant::now() + LONG;
     for number in 0_u32.. {
-        let written = node.write(set(&format!("key-{number}"), value.clone()), deadline).await;
+        let written = node
+            .write(set(&format!("key-{number}"), value.clone()), RequestContext::internal(deadline))
+            .await;
         if let Err(error) = written {
             assert_eq!(error.kind, ErrorKind::QuotaExceeded, "{error}");
             break;

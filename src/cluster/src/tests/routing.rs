@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
+use quorate_node::RequestContext;
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use quorate_primitives::outcome::Outcome;
@@ -35,7 +36,11 @@ async fn write(single: &SingleNode) -> Result<Replies> {
         .control()
         .requests
         .writer
-        .write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND))
+        .write_group(
+            REMOTE_GROUP,
+            Batch::new(&[append("key", "x")]),
+            RequestContext::internal(within(SECOND)),
+        )
         .await
 }
 
@@ -52,7 +57,12 @@ async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Res
     single.introduce(2, &leader.addr());
     let batch = Batch::new(&[append("key", "x")]);
     (
-        single.control().requests.writer.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await,
+        single
+            .control()
+            .requests
+            .writer
+            .write_group(REMOTE_GROUP, batch, RequestContext::internal(within(30 * SECOND)))
+            .await,
         leader.calls(),
     )
 }
@@ -127,11 +137,14 @@ async fn node_without_a_replica_stops_waiting_for_a_paused_leader() {
     let requests = &single.control().requests;
     let batch = Batch::new(&[append("key", "x")]);
     // Only a node that has been in contact can fail.
-    let _ = requests.writer.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
+    let _ = requests
+        .writer
+        .write_group(REMOTE_GROUP, batch.clone(), RequestContext::internal(within(30 * SECOND)))
+        .await;
 
     pause.send_replace(true);
     let deadline = within(60 * SECOND);
-    requests.writer.try_write(2, REMOTE_GROUP, &batch, deadline).await;
+    requests.writer.try_write(2, REMOTE_GROUP, &batch, RequestContext::internal(deadline)).await;
     assert!(Instant::now() < deadline, "no time is left to recover the write");
 }
 
@@ -167,7 +180,7 @@ async fn oversized_write_is_rejected_without_being_sent() {
         .control()
         .requests
         .writer
-        .write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND))
+        .write_group(REMOTE_GROUP, Batch::new(&[txn]), RequestContext::internal(within(SECOND)))
         .await
         .unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Some(Outcome::NotApplied)));
@@ -222,7 +235,8 @@ async fn read_with_lost_response_is_retried() {
         timeout_ms,
         query: one_key(),
     };
-    let pending = single.control().requests.reader.read_group(read(5000), within(5 * SECOND));
+    let pending =
+        single.control().requests.reader.read_group(read(5000), RequestContext::internal(within(5 * SECOND)));
     let naming = async {
         loop {
             single.introduce(2, &leader.addr());
@@ -241,6 +255,12 @@ async fn failed_read_has_no_write_outcome() {
     let consistency = Consistency::Lease;
     let query = one_key();
     let read = GroupRead { group: REMOTE_GROUP, consistency, timeout_ms: 300, query };
-    let error = single.control().requests.reader.read_group(read, within(SECOND / 3)).await.unwrap_err();
+    let error = single
+        .control()
+        .requests
+        .reader
+        .read_group(read, RequestContext::internal(within(SECOND / 3)))
+        .await
+        .unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));
 }

@@ -1,6 +1,7 @@
 //! A value that is staged in chunks is written in one step.
 
 use bytes::Bytes;
+use quorate_node::Requesters;
 use quorate_node::deadline::Deadline;
 use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Condition, Content, Expiry, Get, Reply, Set, StageStart};
@@ -21,8 +22,11 @@ async fn staged_value_is_written_by_one_command() {
     let writer = || ValueWriter::new(Value::from(bytes.clone()), 64);
 
     let start = StageStart::Value { bytes: 1_000 };
-    let staged =
-        requests.writer.stage(group, start, writer(), &mut Deadline::new(within(LONG), LONG)).await.unwrap();
+    let staged = requests
+        .writer
+        .stage(group, start, writer(), &mut Deadline::new(within(LONG), LONG), Requesters::NONE)
+        .await
+        .unwrap();
     let get = || Command::Get(Get::full(key.clone()));
     assert_eq!(harness::write(&single.node, get()).await.unwrap().reply, Reply::Found(None));
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_api::types::{GroupView, OperationState};
 use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery};
+use quorate_node::RequestContext;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::rpc::GroupRead;
@@ -124,12 +125,12 @@ async fn requests_bypass_cached_leader_that_is_down() {
             timeout_ms: 0,
             query: GroupQuery::Keys(Vec::new()),
         };
-        node.control.requests.reader.read_group(read, within(LONG)).await.unwrap();
+        node.control.requests.reader.read_group(read, RequestContext::internal(within(LONG))).await.unwrap();
         node.control.requests.router.cache_leader(group, Some(3));
         node.control
             .requests
             .writer
-            .write_group(group, Batch::new(&[set("a", "1")]), within(LONG))
+            .write_group(group, Batch::new(&[set("a", "1")]), RequestContext::internal(within(LONG)))
             .await
             .unwrap();
         node.control.requests.router.cache_leader(group, Some(3));

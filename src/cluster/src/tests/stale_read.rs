@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
+use quorate_node::RequestContext;
 use quorate_node::rpc;
 use quorate_node::rpc::{GroupRead, GroupResponse};
 use quorate_primitives::time::GroupTime;
@@ -41,7 +42,7 @@ async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
         }
     };
     tokio::select! {
-        result = single.control().requests.reader.read_group(read, within(5 * SECOND)) => result.unwrap(),
+        result = single.control().requests.reader.read_group(read, RequestContext::internal(within(5 * SECOND))) => result.unwrap(),
         () = naming => unreachable!("the loop never ends"),
     }
 }

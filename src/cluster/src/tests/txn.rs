@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
-use quorate_node::Read;
+use quorate_node::{Read, RequestContext};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_primitives::time::{ClusterTime, GroupTime};
@@ -44,7 +44,9 @@ async fn values(node: &ClusterNode, keys: &[Key]) -> Vec<Option<String>> {
         max_staleness: None,
         part: ValuePart::Full,
     };
-    let found = node.read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), within(LONG)).await;
+    let found = node
+        .read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), RequestContext::internal(within(LONG)))
+        .await;
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
     found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
 }
@@ -192,7 +194,14 @@ pub(super) async fn prepare(node: &ClusterNode, id: TxnId, key: &Key) -> Reply {
     let prepare = Prepare { participants: vec![1, 3], ..Prepare::lock(id, txn(&[], vec![set(key, "new")])) };
     let group = node.group_of(key).unwrap();
     let batch = Batch::new(&[Command::Prepare(prepare)]);
-    node.control.requests.writer.write_group(group, batch, within(LONG)).await.unwrap().replies.remove(0)
+    node.control
+        .requests
+        .writer
+        .write_group(group, batch, RequestContext::internal(within(LONG)))
+        .await
+        .unwrap()
+        .replies
+        .remove(0)
 }
 
 /// The coordinator fails either before or after the last prepare.
@@ -230,7 +239,8 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let mut reads = vec![read(&keys[0]); (quorate_primitives::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
-    let results = single.control().requests.read_by_transaction(&reads, within(LONG)).await;
+    let results =
+        single.control().requests.read_by_transaction(&reads, RequestContext::internal(within(LONG))).await;
     assert_eq!(results.len(), reads.len());
     for result in results {
         assert_eq!(result.unwrap_err().kind, quorate_api::error::ErrorKind::TooLarge);
@@ -246,13 +256,16 @@ async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
     // A latch reserves keys at their leaders: other writes to them wait until its holder has committed.
     let latches = node.latch(&keys[..2], within(LONG)).await.unwrap();
     harness::write(node, set(&keys[2], "free")).await.unwrap();
-    let refused = node.write(set(&keys[0], "early"), within(Duration::from_millis(100))).await.unwrap_err();
+    let refused = node
+        .write(set(&keys[0], "early"), RequestContext::internal(within(Duration::from_millis(100))))
+        .await
+        .unwrap_err();
     assert_eq!(refused.outcome, Some(quorate_primitives::outcome::Outcome::NotApplied));
 
     let own = txn(&[(&keys[0], Condition::Absent)], vec![set(&keys[0], "own"), set(&keys[1], "own")]);
     let (queued, committed) = tokio::join!(
         harness::write(node, set(&keys[0], "queued")),
-        node.commit(own, Some(latches), None, within(LONG))
+        node.commit(own, Some(latches), None, RequestContext::internal(within(LONG)))
     );
     queued.unwrap();
     assert!(matches!(committed.unwrap().reply, Reply::Many(_)));
@@ -271,7 +284,9 @@ fn increment(key: &Key) -> Command {
 
 async fn read_all(node: &ClusterNode, keys: &[Key]) -> Vec<quorate_node::ReadOk> {
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
-    let found = node.read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), within(LONG)).await;
+    let found = node
+        .read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), RequestContext::internal(within(LONG)))
+        .await;
     found.into_iter().map(Result::unwrap).collect()
 }
 
@@ -294,7 +309,8 @@ async fn latched_transactions_commit_beside_writers() {
         let keys = &keys[..1 + round as usize % 2];
         let latches = node.latch(keys, within(LONG)).await.unwrap();
         let own = increments(keys, &read_all(node, keys).await);
-        let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();
+        let done =
+            node.commit(own, Some(latches), None, RequestContext::internal(within(LONG))).await.unwrap();
         committed += u64::from(matches!(done.reply, Reply::Many(_)));
     }
     writers.shutdown().await;
@@ -315,7 +331,7 @@ async fn commit_is_validated_after_a_leader_change_ends_its_latch() {
     // The read returns once there is a new leader.
     read_all(&node, keys).await;
     harness::write(&node, set(&keys[0], "7")).await.unwrap();
-    let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();
+    let done = node.commit(own, Some(latches), None, RequestContext::internal(within(LONG))).await.unwrap();
     assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
 }
 
@@ -335,7 +351,8 @@ async fn transaction_in_a_backup_can_no_longer_be_aborted() {
     let _backup = single.node.backups().start(None, within(LONG)).await.unwrap();
     for group in [1, 3] {
         let abort = Batch::new(&[Command::Abort(Abort { id })]);
-        let response = requests.writer.write_group(group, abort, within(LONG)).await.unwrap();
+        let response =
+            requests.writer.write_group(group, abort, RequestContext::internal(within(LONG))).await.unwrap();
 
         // `Done` means that nothing has changed. A successful abort replies `Decided(false)`.
         assert_eq!(response.replies, [Reply::Done]);
@@ -349,8 +366,11 @@ async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
     let single = SingleNode::start().await;
     let requests = &single.control().requests;
     let apply = async |group, command: Command| {
-        let response =
-            requests.writer.write_group(group, Batch::new(&[command]), within(LONG)).await.unwrap();
+        let response = requests
+            .writer
+            .write_group(group, Batch::new(&[command]), RequestContext::internal(within(LONG)))
+            .await
+            .unwrap();
         assert!(!matches!(response.replies[0], Reply::Rejected(_)), "{response:?}");
     };
     let keys = one_of_each_group(&single.node);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_group::{Batch, Group, GroupQuery};
+use quorate_node::RequestContext;
 use quorate_state::command::{AssignSlots, Command};
 use quorate_state::map::{Lookup, SlotSet, ValuePart};
 
@@ -55,7 +56,10 @@ async fn sets_are_retried_until_the_group_owns_its_slots() {
         }
         assign(&group, slots).await
     };
-    let (done, _) = tokio::join!(single.node.write_many(&sets, within(Duration::from_secs(10))), restored);
+    let (done, _) = tokio::join!(
+        single.node.write_many(&sets, RequestContext::internal(within(Duration::from_secs(10)))),
+        restored
+    );
 
     assert!(done.iter().all(Result::is_ok));
     for (name, value) in names.iter().zip(&values) {

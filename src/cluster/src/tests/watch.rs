@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use quorate_api::error::Result;
 use quorate_api::types::{Operation, OperationState};
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
+use quorate_node::{RequestContext, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 use quorate_primitives::codec::put_varint;
 use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{Command, Condition, Delete, TxnId};
@@ -165,7 +165,7 @@ async fn watch_beside(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
 }
 
 async fn stored(node: &ClusterNode) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let page = node.scan_prefix(all_keys(), b"key:", within(LONG)).await.unwrap();
+    let page = node.scan_prefix(all_keys(), b"key:", RequestContext::internal(within(LONG))).await.unwrap();
     assert_eq!(page.next, 0);
     page.found
         .into_iter()
@@ -245,7 +245,13 @@ async fn watcher_switching_nodes_converges_with_the_store() {
 async fn shared_cursors_are_valid_for_all_watchers() {
     let cluster = TestCluster::start().await;
     let (copy, _) = watched_while(&cluster, watch_beside, rotate_slots_and_leaders(&cluster)).await;
-    for (key, entry) in cluster.at(1).scan_prefix(all_keys(), b"key:", within(LONG)).await.unwrap().found {
+    for (key, entry) in cluster
+        .at(1)
+        .scan_prefix(all_keys(), b"key:", RequestContext::internal(within(LONG)))
+        .await
+        .unwrap()
+        .found
+    {
         let name = key.user_key().to_vec();
         let version = entry.unwrap().version;
         assert_eq!(copy.versions.get(&name), Some(&version), "{name:?}");

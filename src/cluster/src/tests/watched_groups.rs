@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_group::Batch;
 use quorate_group::limits::CHANGES_PAGE_MAX;
-use quorate_node::{WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_node::{RequestContext, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_primitives::GroupId;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Prepare, Reply, Txn, TxnId};
@@ -32,7 +32,8 @@ async fn watch(node: &ClusterNode, name: Option<&str>, cursor: Option<WatchCurso
 
 /// Writes a key `count` times, and returns its versions.
 async fn put(node: &ClusterNode, name: &str, count: usize) -> Vec<u64> {
-    let results = node.write_many(&vec![set(name, "value"); count], within(LONG)).await;
+    let results =
+        node.write_many(&vec![set(name, "value"); count], RequestContext::internal(within(LONG))).await;
     let version =
         |reply| if let Reply::Written(written) = reply { written.version } else { panic!("{reply:?}") };
     results.into_iter().map(|result| version(result.unwrap().reply)).collect()
@@ -77,7 +78,11 @@ async fn watch_of_one_key_needs_only_its_group() {
     // This transaction on another key of the group stays undecided.
     let lock = Prepare::lock(TxnId(7), Txn::new(Vec::new(), vec![set(&locked, "new")]));
     let prepare = Command::Prepare(Prepare { participants: vec![1, 2], start_ms: GroupTime::MAX, ..lock });
-    node.requests().writer.write_group(2, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+    node.requests()
+        .writer
+        .write_group(2, Batch::new(&[prepare]), RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     let mut beside_lock = watch(cluster.at(4), Some(&name), None).await;
     put(node, &name, 1).await;
     let change = async { while !matches!(beside_lock.next().await, WatchEvent::Changed(_)) {} };
@@ -162,7 +167,11 @@ async fn progress_does_not_pass_a_write_in_a_group_that_the_node_does_not_know()
 
     // The node forgets group 2, as if its metadata lagged.
     router.replace_metadata(&older);
-    node.requests().writer.write_group(2, Batch::new(&[set(&name, "new")]), within(LONG)).await.unwrap();
+    node.requests()
+        .writer
+        .write_group(2, Batch::new(&[set(&name, "new")]), RequestContext::internal(within(LONG)))
+        .await
+        .unwrap();
     let written_at = Instant::now();
     let mut changes = 0;
     for _ in 0..PROGRESS_EVENTS {

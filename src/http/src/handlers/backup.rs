@@ -157,7 +157,7 @@ pub(super) fn import_routes() -> Vec<HttpRoute> {
 async fn raise_versions(State(app): State<AppState>, request: NamespaceWrite) -> ApiResult {
     let above = request.query.get("above").unwrap_or("0");
     let above = above.parse().map_err(|_| bad_request(format!("above must be a version, got {above:?}")))?;
-    app.node.raise_versions(above, request.deadline).await?;
+    app.node.raise_versions(above, request.requesters.until(request.deadline)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -167,7 +167,7 @@ async fn import(
     audit: RequestAudit,
     body: RequestBody,
 ) -> ApiResult {
-    let NamespaceWrite { id: namespace, query, deadline, .. } = request;
+    let NamespaceWrite { id: namespace, query, deadline, requesters, .. } = request;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
@@ -198,12 +198,12 @@ async fn import(
     let adds_data = keys.iter().any(|copied| copied.entry.is_some());
 
     let started = Instant::now();
-    let counts = app.node.import(keys, replaces, deadline).await?;
+    let counts = app.node.import(keys, replaces, requesters.until(deadline)).await?;
     respond(counts, values_max, adds_data && app.node.has_evicted(namespace, started).await)
 }
 
 async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
-    let NamespaceWrite { id: namespace, query, deadline, .. } = request;
+    let NamespaceWrite { id: namespace, query, deadline, requesters, .. } = request;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
@@ -212,7 +212,7 @@ async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body
     chunk.key = into_namespace(chunk.key, namespace)?;
 
     let started = Instant::now();
-    let counts = app.node.import_chunk(chunk, replaces, deadline).await?;
+    let counts = app.node.import_chunk(chunk, replaces, requesters.until(deadline)).await?;
     respond(counts, values_max, app.node.has_evicted(namespace, started).await)
 }
 
@@ -225,13 +225,13 @@ async fn import_functions(
     NamespacePath(name): NamespacePath,
     body: RequestBody,
 ) -> ApiResult {
-    let namespace = app.node.namespace(&name)?;
+    let namespace = app.node.namespace(&name, &admin.requesters)?;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
     // The libraries are stored in the meta group, so no data group would refuse this write if the namespace
     // had been deleted. Confirm explicitly that the namespace still exists.
     let key = Key::new(namespace, b"").map_err(Error::internal)?;
-    app.node.namespaces().confirm(&key, admin.deadline).await.map_err(nothing_written)?;
+    app.node.namespaces().confirm(&key, admin.context()).await.map_err(nothing_written)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
@@ -242,8 +242,14 @@ async fn import_functions(
     // The two commands run as a transaction, so that the library cannot reach another database if `SELECT`
     // is refused.
     let caller = admin.caller.clone();
-    let commands =
-        JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
+    let requesters = admin.requesters.clone();
+    let commands = JsonCommands {
+        caller,
+        requesters,
+        commands: vec![select, function],
+        is_transaction: true,
+        base64: false,
+    };
     let replies = admin.with_deadline(async { Ok(redis.run_json(commands).await) }).await?;
     match replies.iter().find_map(|reply| reply.as_ref().err()) {
         None => Ok(StatusCode::NO_CONTENT.into_response()),

@@ -13,14 +13,13 @@
 //! execute again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 
 use axum::extract::State;
 use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::IdempotencyKey;
-use quorate_auth::{Caller, KeyAccess};
+use quorate_auth::KeyAccess;
 use quorate_node::{Consistency, IdempotentBatch, NameResolution, Read, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_runtime::task_supervision::YieldBudget;
@@ -28,7 +27,6 @@ use quorate_state::command::{Command, Condition, Get, IdempotentRequest, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 
 use super::batch_loads;
 use super::batch_runs::{self, KeyUse, Run};
@@ -39,7 +37,6 @@ use crate::json_object::field;
 use crate::key_request::resolve_key;
 use crate::middleware::auth::{self, explain_refusal};
 use crate::problem::{ApiResult, Problem, bad_request, in_namespace};
-use crate::query_string::Query;
 use crate::response::{KeyResponse, NamespacedKey, ResponseMeta, json_text, object_text};
 use crate::route::parameters::{CONSISTENCY, LOAD, MAX_STALENESS, PREVIEW, SHARED, VALUES};
 use crate::route::{HttpRoute, RouteAccess};
@@ -67,14 +64,12 @@ pub(crate) enum BatchOperation {
 #[derive(Clone, Copy)]
 struct Batch<'a> {
     app: &'a AppState,
-    caller: &'a Caller,
-    query: &'a Query,
+    request: &'a DataRequest,
     idempotency: &'a Idempotency,
     /// Whether the operations are [shared reads](super::shared_reads).
     is_shared: bool,
     /// Whether the reads [load](super::batch_loads) missing keys, where their namespace has a loader.
     may_load: bool,
-    deadline: Instant,
 }
 
 impl Batch<'_> {
@@ -172,11 +167,11 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn batch(
     State(app): State<AppState>,
-    request: DataRequest,
+    mut request: DataRequest,
     idempotency: Idempotency,
     body: RequestBody,
 ) -> ApiResult {
-    let DataRequest { caller, query, deadline } = request;
+    let DataRequest { caller, query, .. } = &request;
 
     // An invalid query fails the whole request, instead of each read.
     query.freshness()?;
@@ -197,25 +192,18 @@ async fn batch(
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let operations = operations_of(&text)?;
     if is_shared {
-        auth::charge_keys(&app.node, &caller, operations.len());
+        auth::charge_keys(&app.node, caller, operations.len());
     }
 
-    let batch = Batch {
-        app: &app,
-        caller: &caller,
-        query: &query,
-        idempotency: &idempotency,
-        is_shared,
-        may_load,
-        deadline,
-    };
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
     let mut pending: Vec<usize> = (0..operations.len()).collect();
     // An operation can fail because this node resolved its namespace with outdated metadata. Only those
     // operations are repeated, because the others have taken effect.
     while !pending.is_empty() {
-        let attempted = resolution.attempt(pin!(parse_and_run(batch, &operations, &pending))).await;
+        resolution.attempt(&mut request.requesters);
+        let batch = Batch { app: &app, request: &request, idempotency: &idempotency, is_shared, may_load };
+        let attempted = parse_and_run(batch, &operations, &pending).await;
         results.extend(pending.iter().copied().zip(attempted));
         pending.retain(|index| results[index].as_ref().is_err_and(NameResolution::may_cause));
         let errors = pending.iter().filter_map(|index| results[index].as_ref().err());
@@ -223,7 +211,7 @@ async fn batch(
         // Prefer an `unknown-namespace` error, because `should_retry` waits only briefly for newer metadata
         // after `forbidden`.
         let Some(error) = errors.min_by_key(|error| error.kind == ErrorKind::Forbidden) else { break };
-        match resolution.should_retry(error, deadline).await {
+        match resolution.should_retry(error, request.deadline).await {
             Ok(true) => {}
             Ok(false) => break,
             Err(unconfirmed) => {
@@ -283,12 +271,12 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
     // With an idempotency key, finished operations are parsed too, because a pending one may follow them.
     for (position, text) in texts.iter().enumerate() {
         if is_pending(position) || batch.idempotency.key.is_some() {
-            let mut operation = parse(batch.app, batch.caller, batch.query, text);
+            let mut operation = parse(batch.app, batch.request, text);
             if batch.is_shared && matches!(operation, Ok(BatchOperation::Write(..))) {
                 operation = Err(bad_request("with shared=true, every operation must be a get"));
             }
             if let Err(error) = &mut operation {
-                explain_refusal(&batch.app.node, batch.caller, error);
+                explain_refusal(&batch.app.node, &batch.request.caller, error);
             }
             operations.push(Placed { operation, position, request: None });
             budget.yield_if_exhausted().await;
@@ -296,23 +284,27 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
     }
     let Some(key) = &batch.idempotency.key else { return run_all(batch, None, &operations).await };
 
-    identify(batch.app, key, texts, &mut operations).await;
+    identify(batch, key, texts, &mut operations).await;
     operations.retain(|placed| is_pending(placed.position));
 
     let valid = operations.iter().filter_map(|placed| placed.operation.as_ref().ok());
     let namespaces = valid.map(|operation| operation.target().key.namespace());
     let refusal = batch.idempotency.refusal.as_deref();
-    let keyed = IdempotentBatch::admit(&batch.app.node, namespaces, refusal, batch.deadline);
+    let keyed = IdempotentBatch::admit(&batch.app.node, namespaces, refusal, batch.request.context());
     run_all(batch, Some(&keyed), &operations).await
 }
 
 /// Sets the request of each operation whose result is to be stored: every write, and every read whose key is
 /// written later. A repetition of the batch would otherwise show that later write to the read.
-async fn identify(app: &AppState, key: &IdempotencyKey, texts: &[&RawValue], operations: &mut [Placed]) {
+async fn identify(batch: Batch<'_>, key: &IdempotencyKey, texts: &[&RawValue], operations: &mut [Placed]) {
     let mut stored = Vec::new();
     let mut written_later = BTreeSet::new();
     for (position, placed) in operations.iter().enumerate().rev() {
-        let Some((target, is_write)) = access_of(app, texts[position], &placed.operation) else { continue };
+        let Some((target, is_write)) =
+            access_of(batch.app, batch.request, texts[position], &placed.operation)
+        else {
+            continue;
+        };
         if is_write {
             written_later.insert(target.key.clone());
         }
@@ -341,6 +333,7 @@ async fn identify(app: &AppState, key: &IdempotencyKey, texts: &[&RawValue], ope
 /// operation writes it.
 fn access_of(
     app: &AppState,
+    request: &DataRequest,
     text: &RawValue,
     operation: &Result<BatchOperation>,
 ) -> Option<(NamespacedKey, bool)> {
@@ -350,12 +343,7 @@ fn access_of(
         // time.
         Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::TooLarge) => {
             let fields = OperationFields::parse(text.get().as_bytes()).ok()?;
-            let target = resolve_key_fields(
-                app,
-                fields.ns.as_deref(),
-                fields.key.as_deref(),
-                fields.key_b64.as_deref(),
-            );
+            let target = resolve_key_fields(app, request, [&fields.ns, &fields.key, &fields.key_b64]);
             Some((target.ok()?, fields.op.as_deref() != Some("get")))
         }
         Err(_) => None,
@@ -363,15 +351,10 @@ fn access_of(
 }
 
 /// Parses one operation of a batch or transaction, and checks the caller's permission for it.
-pub(crate) fn parse(
-    app: &AppState,
-    caller: &Caller,
-    query: &Query,
-    text: &RawValue,
-) -> Result<BatchOperation> {
+pub(crate) fn parse(app: &AppState, request: &DataRequest, text: &RawValue) -> Result<BatchOperation> {
+    let DataRequest { caller, query, .. } = request;
     let fields = OperationFields::parse(text.get().as_bytes())?;
-    let target =
-        resolve_key_fields(app, fields.ns.as_deref(), fields.key.as_deref(), fields.key_b64.as_deref())?;
+    let target = resolve_key_fields(app, request, [&fields.ns, &fields.key, &fields.key_b64])?;
     if fields.op.as_deref() == Some("get") {
         fields.allow_only(&["op", "ns", "key", "key_b64"])?;
         let (consistency, max_staleness) = query.freshness()?;
@@ -392,12 +375,11 @@ pub(crate) fn parse(
 
 pub(crate) fn resolve_key_fields(
     app: &AppState,
-    namespace: Option<&str>,
-    key: Option<&str>,
-    key_b64: Option<&str>,
+    request: &DataRequest,
+    [namespace, key, key_b64]: [&Option<impl AsRef<str>>; 3],
 ) -> Result<NamespacedKey> {
     let bad = |kind, detail: &str| Err(Error::not_applied(kind, detail));
-    let key = match (key, key_b64) {
+    let key = match (key.as_ref().map(AsRef::as_ref), key_b64.as_ref().map(AsRef::as_ref)) {
         (Some(text), None) => text.as_bytes().to_vec(),
         (None, Some(base64)) => match decode_base64(base64) {
             Some(bytes) => bytes,
@@ -406,7 +388,8 @@ pub(crate) fn resolve_key_fields(
         (None, None) => return bad(ErrorKind::BadRequest, "key or key_b64 is required"),
         (Some(_), Some(_)) => return bad(ErrorKind::BadRequest, "key and key_b64 are mutually exclusive"),
     };
-    resolve_key(&app.node, namespace.unwrap_or(NAMESPACE_DEFAULT).to_owned(), &key)
+    let namespace = namespace.as_ref().map_or(NAMESPACE_DEFAULT, AsRef::as_ref);
+    resolve_key(&app.node, namespace.to_owned(), &key, &request.requesters)
 }
 
 fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
@@ -524,7 +507,7 @@ async fn execute_stored(
 ) {
     let mut loads = BTreeMap::new();
     if batch.loads_any(run) {
-        loads = batch_loads::load_stored(&batch.app.node, run, batch.deadline).await;
+        loads = batch_loads::load_stored(&batch.app.node, run, batch.request.context()).await;
     }
 
     let requests = placed.iter().filter_map(|placed| Some(placed.request.as_ref()?.1.clone()));
@@ -544,7 +527,7 @@ async fn execute_stored(
 /// Executes a run of writes and logged reads.
 async fn execute_writes(batch: Batch<'_>, run: &[&BatchOperation], results: &mut Vec<ItemResult>) {
     let commands: Vec<Command> = run.iter().map(|operation| operation.command()).collect();
-    let written = batch.app.node.write_many(&commands, batch.deadline).await;
+    let written = batch.app.node.write_many(&commands, batch.request.context()).await;
 
     let mut budget = YieldBudget::start();
     for (operation, written) in run.iter().zip(written) {
@@ -576,11 +559,11 @@ async fn execute_reads(
     let node = &batch.app.node;
     let found: Vec<SharedResult> = match keyed {
         _ if batch.loads_any(run) => {
-            batch_loads::read(node, keyed, reads, batch.deadline).await.into_iter().map(Ok).collect()
+            batch_loads::read(node, keyed, reads, batch.request.context()).await.into_iter().map(Ok).collect()
         }
         Some(keyed) => keyed.read(reads).await.into_iter().map(Ok).collect(),
-        None if batch.is_shared => shared_reads::read(node, reads, batch.deadline).await,
-        None => node.read_many(reads, batch.deadline).await.into_iter().map(Ok).collect(),
+        None if batch.is_shared => shared_reads::read(node, reads, batch.request.context()).await,
+        None => node.read_many(reads, batch.request.context()).await.into_iter().map(Ok).collect(),
     };
 
     let mut budget = YieldBudget::start();

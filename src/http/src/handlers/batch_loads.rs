@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
-use quorate_node::{Consistency, IdempotentBatch, LoadedKey, Read, ReadOk, WriteOk};
+use quorate_node::{Consistency, IdempotentBatch, LoadedKey, Read, ReadOk, RequestContext, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_state::command::Reply;
-use tokio::time::Instant;
 
 use super::batch::BatchOperation;
 
@@ -17,10 +16,10 @@ pub(super) async fn read(
     node: &ClusterNode,
     keyed: Option<&IdempotentBatch<'_>>,
     reads: Vec<Read>,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Vec<Result<ReadOk>> {
     let keys: Vec<Key> = reads.iter().map(|read| read.key.clone()).collect();
-    let loads = node.read_through().load(&keys, deadline).await;
+    let loads = node.read_through().load(&keys, context).await;
 
     let mut cache_reads = Vec::with_capacity(reads.len());
     for (read, loaded) in reads.into_iter().zip(&loads) {
@@ -35,7 +34,7 @@ pub(super) async fn read(
     }
     let mut cached = match keyed {
         Some(keyed) => keyed.read(cache_reads).await.into_iter(),
-        None => node.read_many(cache_reads, deadline).await.into_iter(),
+        None => node.read_many(cache_reads, context).await.into_iter(),
     };
 
     let result = |loaded: Result<LoadedKey>| {
@@ -57,7 +56,7 @@ pub(super) async fn read(
 pub(super) async fn load_stored(
     node: &ClusterNode,
     run: &[&BatchOperation],
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> BTreeMap<usize, Result<LoadedKey>> {
     let mut written = BTreeSet::new();
     let (mut indexes, mut keys) = (Vec::new(), Vec::new());
@@ -72,7 +71,7 @@ pub(super) async fn load_stored(
         }
     }
 
-    let loads = node.read_through().load(&keys, deadline).await;
+    let loads = node.read_through().load(&keys, context).await;
     indexes.into_iter().zip(loads).collect()
 }
 

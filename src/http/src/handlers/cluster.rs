@@ -190,7 +190,7 @@ async fn change_settings(
     }
 
     // A memory limit below the minimum is refused, because it is probably a size without its unit.
-    admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.deadline)).await?;
+    admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.context())).await?;
     json(&changes)
 }
 

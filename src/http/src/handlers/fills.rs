@@ -85,13 +85,8 @@ async fn execute(app: &AppState, request: &DataRequest, text: &RawValue) -> Resu
     const COMMON: [&str; 4] = ["op", "ns", "key", "key_b64"];
 
     let fields = OperationFields::parse(text.get().as_bytes())?;
-    let target = &batch::resolve_key_fields(
-        app,
-        fields.ns.as_deref(),
-        fields.key.as_deref(),
-        fields.key_b64.as_deref(),
-    )?;
-    let lease = LeaseRequest { node: &app.node, caller: &request.caller, target, deadline: request.deadline };
+    let target = &batch::resolve_key_fields(app, request, [&fields.ns, &fields.key, &fields.key_b64])?;
+    let lease = LeaseRequest { node: &app.node, caller: &request.caller, target, context: request.context() };
     let allow_only = |own: &[&str]| fields.allow_only(&[&COMMON, own].concat());
     let token =
         || fields.fill.ok_or_else(|| bad_request("the field `fill` is required: the token of the lease"));

@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn invalidate(
     State(app): State<AppState>,
-    DataRequest { caller, deadline, .. }: DataRequest,
+    DataRequest { caller, deadline, requesters, .. }: DataRequest,
     audit: RequestAudit,
     body: RequestBody,
 ) -> ApiResult {
@@ -70,7 +70,7 @@ async fn invalidate(
         audit.name("ns", &ns);
     }
 
-    let namespace = app.node.namespace(&ns)?;
+    let namespace = app.node.namespace(&ns, &requesters)?;
     if tags.is_empty() && prefix.is_none() {
         let detail =
             "invalidation requires the field `tags` or `prefix`; an empty prefix matches the whole namespace";
@@ -93,6 +93,6 @@ async fn invalidate(
     let mut all =
         Invalidation::of_tags(namespace, &tags).map_err(|error| invalid_value(error.to_string()))?;
     all.extend(prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into())));
-    app.node.invalidate(all, deadline).await?;
+    app.node.invalidate(all, requesters.until(deadline)).await?;
     json(&InvalidatedBody { invalidated: true })
 }

@@ -13,7 +13,7 @@ use quorate_api::error::ErrorKind::{
 };
 use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
-use quorate_node::{Fence, LockInfo, LockResult, LockWait, Write, lock_key, was_released};
+use quorate_node::{Fence, LockInfo, LockResult, LockWait, Requesters, Write, lock_key, was_released};
 use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{AcquireLock, Command, ReleaseLock};
 use serde::{Deserialize, Serialize};
@@ -81,15 +81,16 @@ struct LockRequest {
     name: String,
     query: Query,
     deadline: Instant,
+    requesters: Requesters,
 }
 
 impl FromRequestParts<AppState> for LockRequest {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
-        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let DataRequest { caller, query, deadline, requesters } = DataRequest::of(parts)?;
         let namespace = segment(parts, "{ns}", UnknownNamespace)?;
-        let number = app.node.namespace(&namespace)?;
+        let number = app.node.namespace(&namespace, &requesters)?;
         let name = segment(parts, "{name}", BadKey)?;
         let key = lock_key(number, name.as_bytes())?;
 
@@ -100,7 +101,7 @@ impl FromRequestParts<AppState> for LockRequest {
             _ => fence::check_may_inspect(&caller, &key),
         };
         permitted.map_err(in_namespace(&namespace))?;
-        Ok(Self { target: NamespacedKey { namespace, key }, name, query, deadline })
+        Ok(Self { target: NamespacedKey { namespace, key }, name, query, deadline, requesters })
     }
 }
 
@@ -151,7 +152,12 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 
 async fn get(State(app): State<AppState>, request: LockRequest) -> ApiResult {
     let free = || Error::of_read(Miss, "the lock is not held");
-    let lock = app.node.locks().get(&request.target.key, request.deadline).await?.ok_or_else(free)?;
+    let lock = app
+        .node
+        .locks()
+        .get(&request.target.key, request.requesters.until(request.deadline))
+        .await?
+        .ok_or_else(free)?;
     request.respond(lock)
 }
 
@@ -178,9 +184,9 @@ async fn put(
         request.write(&Command::AcquireLock(AcquireLock::new(key, owner, ttl_ms)), fence, idempotency);
 
     // The time spent waiting for the lock does not count towards the request timeout.
-    let deadline = request.deadline + wait;
+    let context = request.requesters.until(request.deadline + wait);
     let wait = LockWait { until: Instant::now() + wait, keeps_place };
-    let written = app.node.locks().acquire(write, wait, deadline).await?;
+    let written = app.node.locks().acquire(write, wait, context).await?;
 
     let is_stored = written.is_stored;
     let response = match LockResult::of(written) {
@@ -215,7 +221,10 @@ async fn delete(
 
     let release =
         Command::ReleaseLock(ReleaseLock { key: request.target.key.clone(), owner: owner.to_owned() });
-    let written = app.node.write(request.write(&release, None, idempotency), request.deadline).await?;
+    let written = app
+        .node
+        .write(request.write(&release, None, idempotency), request.requesters.until(request.deadline))
+        .await?;
 
     let is_stored = written.is_stored;
     let released = was_released(written).map_err(ApiError);

@@ -16,8 +16,8 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{KeyAccess, Right};
 use quorate_node::errors::invalid_value;
 use quorate_node::{
-    KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, ReadState, decode_states, encode_states,
-    is_mirrored_part,
+    KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, ReadState, Requesters, decode_states,
+    encode_states, is_mirrored_part,
 };
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_primitives::time::GroupTime;
@@ -128,7 +128,7 @@ async fn show(State(app): State<AppState>, request: NamespaceRead, headers: Head
     // The group of any key can confirm that this node has not missed the namespace's deletion.
     let namespace_id = request.check_id(&app, &headers)?;
     let any_key = Key::new(request.id, b"").map_err(Error::internal)?;
-    app.node.namespaces().confirm(&any_key, request.deadline).await?;
+    app.node.namespaces().confirm(&any_key, request.requesters.until(request.deadline)).await?;
 
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
@@ -145,7 +145,8 @@ async fn states(
     body: RequestBody,
 ) -> ApiResult {
     request.check_id(&app, &headers)?;
-    let NamespaceRead { name: namespace, query, deadline, .. } = request;
+    let NamespaceRead { name: namespace, query, deadline, requesters, .. } = request;
+    let context = requesters.until(deadline);
     let only_gone = query.flag("gone")?;
     let requested: StatesRequest = body.object(&app).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
@@ -160,12 +161,12 @@ async fn states(
         let [(key, deleted)] = &keys[..] else {
             return Err(invalid_value("parts requires exactly one key").into());
         };
-        let parts = app.node.mirror().parts(&namespace, key, *deleted, deadline).await?;
+        let parts = app.node.mirror().parts(&namespace, key, *deleted, context).await?;
         let body = Body::from_stream(stream::try_unfold(parts, next_frame));
         return Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response());
     }
 
-    let states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
+    let states = app.node.mirror().states(&namespace, &keys, only_gone, context).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS.0.to_owned()), (KEYS, states.len().to_string())];
 
     // `state.is_large()` means that the value must be requested with `parts`.
@@ -214,15 +215,16 @@ async fn merge(
     body: RequestBody,
 ) -> ApiResult {
     request.check_id(&app, &headers)?;
-    let NamespaceWrite { name: namespace, query, deadline, .. } = request;
+    let NamespaceWrite { name: namespace, query, deadline, requesters, .. } = request;
+    let context = requesters.until(deadline);
 
     // The id of the source cluster.
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = body.bytes(BODY_BYTES_MAX).await?;
     let counts = if is_mirrored_part(&body) {
-        app.node.mirror().merge_part(&namespace, &from, body, deadline).await?
+        app.node.mirror().merge_part(&namespace, &from, body, context).await?
     } else {
-        app.node.mirror().merge(&namespace, &from, decode_states(body)?, deadline).await?
+        app.node.mirror().merge(&namespace, &from, decode_states(body)?, context).await?
     };
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
@@ -233,6 +235,7 @@ pub(super) struct NamespaceRequest<const WRITES: bool> {
     pub(super) id: NamespaceId,
     pub(super) query: Query,
     pub(super) deadline: Instant,
+    pub(super) requesters: Requesters,
 }
 
 type NamespaceRead = NamespaceRequest<false>;
@@ -257,9 +260,9 @@ impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES>
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
-        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let DataRequest { caller, query, deadline, requesters } = DataRequest::of(parts)?;
         let NamespacePath(name) = NamespacePath::from_request_parts(parts, app).await?;
-        let id = app.node.namespace(&name);
+        let id = app.node.namespace(&name, &requesters);
         let (command, access) =
             if WRITES { ("restore", KeyAccess::WRITE) } else { ("dump", KeyAccess::READ) };
 
@@ -269,7 +272,7 @@ impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES>
             .check_prefix(command, access, *id.as_ref().unwrap_or(&DEFAULT_NAMESPACE), b"")
             .map_err(in_namespace(&name))?;
         caller.check_right(Right::Replicate)?;
-        Ok(Self { name, id: id?, query, deadline })
+        Ok(Self { name, id: id?, query, deadline, requesters })
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) fn routes() -> Vec<HttpRoute> {
 }
 
 async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
-    let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
+    let namespaces = admin.with_deadline(app.node.namespaces().list(admin.context())).await?;
     json(&Namespaces { namespaces })
 }
 
@@ -89,7 +89,7 @@ async fn show(
     admin: AdminRequest,
     NamespacePath(name): NamespacePath,
 ) -> ApiResult {
-    let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
+    let all = admin.with_deadline(app.node.namespaces().list(admin.context())).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| unknown_namespace(&name))?)
 }
@@ -132,7 +132,7 @@ async fn configure(
     let change = |current: &NamespaceSettings| {
         request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())
     };
-    json(&admin.with_deadline(app.node.namespaces().configure(name, db, change, admin.deadline)).await?)
+    json(&admin.with_deadline(app.node.namespaces().configure(name, db, change, admin.context())).await?)
 }
 
 async fn delete(
@@ -140,6 +140,6 @@ async fn delete(
     admin: AdminRequest,
     NamespacePath(name): NamespacePath,
 ) -> ApiResult {
-    admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
+    admin.with_deadline(app.node.namespaces().remove(&name, admin.context())).await?;
     json(&NamespaceDeleted { deleted: true, name })
 }

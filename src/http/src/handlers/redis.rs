@@ -86,7 +86,8 @@ async fn execute(
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     let is_transaction = mode == Mode::Transaction;
     let base64 = headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
-    let commands = JsonCommands { caller: request.caller, commands, is_transaction, base64 };
+    let DataRequest { caller, requesters, .. } = request;
+    let commands = JsonCommands { caller, requesters, commands, is_transaction, base64 };
 
     // Commands that need a lasting connection are refused, because they would have no effect here.
     if let Some(refusal) = redis.refusal(&commands) {

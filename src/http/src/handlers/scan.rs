@@ -43,10 +43,13 @@ async fn scan(
     NamespacePath(namespace): NamespacePath,
     uri: Uri,
 ) -> ApiResult {
-    let DataRequest { caller, query, deadline } = request;
+    let DataRequest { caller, query, deadline, requesters } = request;
     let (consistency, _) = query.freshness()?;
     let scan = Scan {
-        namespace: app.node.namespace(&namespace).map_err(|error| explain_namespaces(error, uri.path()))?,
+        namespace: app
+            .node
+            .namespace(&namespace, &requesters)
+            .map_err(|error| explain_namespaces(error, uri.path()))?,
         scope: Scope::All,
         cursor: query.get("cursor").map_or(Ok(0), decode_cursor)?,
         limit: limit(&query)?,
@@ -59,8 +62,11 @@ async fn scan(
             .check_prefix(command, KeyAccess::READ, scan.namespace, prefix.as_bytes())
             .map_err(in_namespace(&namespace))?;
     }
-    let page =
-        app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
+    let page = app
+        .node
+        .scan_prefix(scan, prefix.as_bytes(), requesters.until(deadline))
+        .await
+        .map_err(Error::without_outcome)?;
     let is_heavy = is_heavy(page.found.iter().filter_map(|(_, entry)| entry.as_ref()));
     blocking::compute_if(is_heavy, move || page_response(&namespace, &page, consistency)).await
 }

@@ -5,9 +5,8 @@
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_cluster::ClusterNode;
-use quorate_node::{Read, ReadOk};
+use quorate_node::{Read, ReadOk, RequestContext};
 use quorate_state::map::Entry;
-use tokio::time::Instant;
 
 use crate::limits::SHARED_VALUE_BYTES_MAX;
 
@@ -15,7 +14,11 @@ use crate::limits::SHARED_VALUE_BYTES_MAX;
 pub(super) type SharedResult = Result<Result<ReadOk>, &'static str>;
 
 /// Executes the reads, and returns their results in order.
-pub(super) async fn read(node: &ClusterNode, mut reads: Vec<Read>, deadline: Instant) -> Vec<SharedResult> {
+pub(super) async fn read(
+    node: &ClusterNode,
+    mut reads: Vec<Read>,
+    context: RequestContext<'_>,
+) -> Vec<SharedResult> {
     // A read in a group without a quorum would keep the others waiting until the deadline.
     let unavailable = node.requests().router.groups_without_quorum();
     let is_skipped = |read: &Read| {
@@ -31,7 +34,7 @@ pub(super) async fn read(node: &ClusterNode, mut reads: Vec<Read>, deadline: Ins
 
     let mut is_kept = namespaces.iter().map(Option::is_some);
     reads.retain(|_| is_kept.next() == Some(true));
-    let mut found = node.read_many(reads, deadline).await.into_iter();
+    let mut found = node.read_many(reads, context).await.into_iter();
 
     let result = |namespace: Option<_>| match namespace.and_then(|namespace| Some((namespace, found.next()?)))
     {

@@ -129,7 +129,8 @@ async fn create(
 
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, allow, expires_in, operations_per_second };
-    let (token, secret) = admin.with_deadline(app.node.users().create_token(&admin.caller, request)).await?;
+    let (token, secret) =
+        admin.with_deadline(app.node.users().create_token(&admin.requesters, &admin.caller, request)).await?;
     audit.name("id", id_of(&token));
 
     let created = TokenCreated { view: view_of_new_rules(&token), token: secret.expose() };
@@ -144,7 +145,8 @@ async fn update(
     JsonBody(TokenUpdate { allow }): JsonBody<TokenUpdate>,
 ) -> ApiResult {
     let number = u64::from_str_radix(&id, 16).ok().filter(|number| format!("{number:016x}") == id);
-    let updated = app.node.users().update_token(&admin.caller, number.ok_or_else(unknown)?, &allow);
+    let updated =
+        app.node.users().update_token(&admin.requesters, &admin.caller, number.ok_or_else(unknown)?, &allow);
     let token = admin.with_deadline(updated).await?.ok_or_else(unknown)?;
 
     audit.name("user", token.name());
@@ -165,7 +167,8 @@ async fn delete(
         has_id
     };
 
-    if admin.with_deadline(app.node.users().delete(&admin.caller, is_selected)).await? == 0 {
+    if admin.with_deadline(app.node.users().delete(&admin.requesters, &admin.caller, is_selected)).await? == 0
+    {
         return Err(unknown().into());
     }
     json(&TokenDeleted { deleted: true, id })

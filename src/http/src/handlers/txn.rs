@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_auth::{Caller, KeyAccess};
+use quorate_auth::KeyAccess;
 use quorate_node::errors::rejection_error;
 use quorate_node::{Fence, WriteOk};
 use quorate_primitives::GroupId;
@@ -23,7 +23,6 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
 use crate::json_object::field;
 use crate::problem::{ApiError, ApiResult, bad_request, in_namespace};
-use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::{FENCE, FENCE_NAMESPACE};
@@ -91,12 +90,12 @@ async fn txn(
     headers: HeaderMap,
     body: RequestBody,
 ) -> ApiResult {
-    let DataRequest { caller, query, deadline } = request;
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
-    let compared: Vec<_> = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
-    let then = operations(&app, &caller, &query, &txn.then)?;
-    let otherwise = operations(&app, &caller, &query, &txn.otherwise)?;
+    let compared: Vec<_> =
+        txn.compare.iter().map(|one| one.condition(&app, &request)).collect::<Result<_>>()?;
+    let then = operations(&app, &request, &txn.then)?;
+    let otherwise = operations(&app, &request, &txn.otherwise)?;
 
     let commands =
         |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
@@ -108,13 +107,16 @@ async fn txn(
 
     // The operations were checked when they were parsed.
     for (target, _) in &compared {
-        caller.check_key("get", KeyAccess::READ, &target.key).map_err(in_namespace(&target.namespace))?;
+        request
+            .caller
+            .check_key("get", KeyAccess::READ, &target.key)
+            .map_err(in_namespace(&target.namespace))?;
     }
 
     let written_targets = then.iter().chain(&otherwise).map(|(target, _)| target);
     let no_key = || bad_request("a transaction requires at least one comparison or operation");
     let first = compared.iter().map(|(target, _)| target).chain(written_targets).next().ok_or_else(no_key)?;
-    let fence = fence_of(&app, &headers, &caller, &command, first)?;
+    let fence = fence_of(&app, &headers, &request, &command, first)?;
 
     let write = idempotency.write(command, fence, first, |sent| {
         sent.add(&("txn", compared.len(), then.len()));
@@ -127,7 +129,7 @@ async fn txn(
         }
     });
 
-    let written = app.node.write(write, deadline).await?;
+    let written = app.node.write(write, request.context()).await?;
     let is_stored = written.is_stored;
     idempotency::marked(respond(written, then, otherwise), is_stored)
 }
@@ -136,11 +138,11 @@ async fn txn(
 fn fence_of(
     app: &AppState,
     headers: &HeaderMap,
-    caller: &Caller,
+    request: &DataRequest,
     command: &Command,
     first: &NamespacedKey,
 ) -> Result<Option<Fence>> {
-    let fence = fence::parse(&app.node, headers, caller, first)?;
+    let fence = fence::parse(&app.node, headers, &request.caller, first, &request.requesters)?;
     if fence.is_some()
         && !headers.contains_key(fence::FENCE_NAMESPACE)
         && command.keys().any(|key| key.namespace() != first.key.namespace())
@@ -155,11 +157,10 @@ fn fence_of(
 /// Parses the operations of one branch.
 fn operations(
     app: &AppState,
-    caller: &Caller,
-    query: &Query,
+    request: &DataRequest,
     texts: &[&RawValue],
 ) -> Result<Vec<(NamespacedKey, Command)>> {
-    let parse = |text: &&RawValue| match batch::parse(app, caller, query, text)? {
+    let parse = |text: &&RawValue| match batch::parse(app, request, text)? {
         BatchOperation::Read(target, read) => Ok((target, Command::Get(Get::full(read.key)))),
         BatchOperation::Write(target, command) => Ok((target, command)),
     };
@@ -167,7 +168,7 @@ fn operations(
 }
 
 impl Comparison {
-    fn condition(&self, app: &AppState) -> Result<(NamespacedKey, Condition)> {
+    fn condition(&self, app: &AppState, request: &DataRequest) -> Result<(NamespacedKey, Condition)> {
         let condition = match (self.version, self.present) {
             (Some(version), None) => version_condition(version, "a comparison", r#""present":false"#)?,
             (None, Some(true)) => Condition::Present,
@@ -178,8 +179,7 @@ impl Comparison {
                 return Err(bad_request(detail));
             }
         };
-        let target =
-            batch::resolve_key_fields(app, self.ns.as_deref(), self.key.as_deref(), self.key_b64.as_deref())?;
+        let target = batch::resolve_key_fields(app, request, [&self.ns, &self.key, &self.key_b64])?;
         Ok((target, condition))
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Each event id is a cursor (a position in the feed), followed by a dot and the namespace's Redis database
 //! number unless that is 0. A client can resume on any node by sending the last id in `Last-Event-ID`. A
-//! `reset` event notifies the client that it may have missed changes. The data of an event is always one line.
+//! `reset` event notifies the client that it may have missed changes. The data of an event is always one
+//! line.
 
 use std::io::Write;
 use std::time::Duration;
@@ -135,9 +136,9 @@ async fn watch(
     headers: HeaderMap,
 ) -> ApiResult {
     let received_at = Instant::now();
-    let DataRequest { caller, query, deadline } = request;
+    let DataRequest { caller, query, deadline, requesters } = request;
     let WatchRequest { namespace, watch, cursor, duration: within } =
-        parse(app.node.namespace(&name)?, &query, &headers)?;
+        parse(app.node.namespace(&name, &requesters)?, &query, &headers)?;
 
     match &watch.key {
         Some(key) => caller.check_key("get", KeyAccess::READ, key).map_err(in_namespace(&name))?,
@@ -152,8 +153,11 @@ async fn watch(
 
     // Without a watched key, the group of any key can confirm that the namespace still exists.
     let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
-    let namespace_epoch =
-        app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;
+    let namespace_epoch = app
+        .node
+        .namespaces()
+        .confirm(watch.key.as_ref().unwrap_or(&any_key), requesters.until(deadline))
+        .await?;
 
     let detail = if watch.key.is_some() {
         "timed out starting the watch: the key's group has no reachable leader, or the key is locked or migrating; retry"

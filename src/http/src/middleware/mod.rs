@@ -11,7 +11,6 @@ pub(crate) mod linger;
 pub(crate) mod revocation;
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
@@ -21,14 +20,12 @@ use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
-use quorate_node::routing::Presence;
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 
 use crate::header_map::{find, hexadecimal};
-use crate::idempotency::IDEMPOTENCY_KEY;
 use crate::metrics::{HttpMetrics, MeasuredOperation};
 use crate::{audit, etag, problem};
 
@@ -71,7 +68,7 @@ impl InstrumentedRouter {
         let traced = start_trace(&request, operation, &id);
 
         // `true` records the request's first key, for the slow log.
-        let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
+        let recorder = trace::TraceContext::new(Some(Protocol::Http), traced, true).with_client(client);
 
         // The cluster id is checked before the token, which another cluster would call invalid.
         let mut checked =
@@ -79,10 +76,6 @@ impl InstrumentedRouter {
         if let Some(node) = &self.node {
             checked = checked.and_then(|()| cluster_id::check(node, request.headers()));
         }
-
-        // Without an idempotency key, a late write could repeat one that the client has sent elsewhere.
-        let attending =
-            self.node.as_ref().filter(|_| !is_read && find(request.headers(), &IDEMPOTENCY_KEY).is_none());
 
         let handler = async {
             match checked {
@@ -94,11 +87,7 @@ impl InstrumentedRouter {
                     response
                 }
                 Ok(()) => {
-                    let routed = pin!(self.router.clone().oneshot(request));
-                    let Ok(response) = match attending {
-                        Some(node) => Presence::attend_until_dropped(&node.requests().router, routed).await,
-                        None => routed.await,
-                    };
+                    let Ok(response) = self.router.clone().oneshot(request).await;
                     response
                 }
             }

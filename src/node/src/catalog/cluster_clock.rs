@@ -15,6 +15,7 @@ use quorate_primitives::time::{ClusterTime, GroupTime};
 use tokio::sync::Mutex;
 
 use super::store::{MetadataChange, MetadataStore};
+use crate::Requesters;
 use crate::limits::CLUSTER_TIME_LAG_MS_MAX;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Router;
@@ -77,7 +78,7 @@ impl ClusterClock {
             Ok(MetadataChange::Write(Some(lag_ms)))
         };
 
-        if let Some(lag_ms) = self.metadata.update(raise).await? {
+        if let Some(lag_ms) = self.metadata.update(Requesters::NONE, raise).await? {
             tracing::warn!(
                 lag_ms,
                 "advanced the cluster time to a time that a group remembers; the clock of a node has been wrong, or \

@@ -16,6 +16,7 @@ use quorate_state::map::ValuePart;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::Requesters;
 use crate::catalog::store::{MetadataStore, functions_key};
 use crate::errors::nothing_written;
 use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, META_CONFLICTS_MAX, META_TIMEOUT};
@@ -60,6 +61,7 @@ impl Functions {
     /// If the libraries would exceed their limits, or the write fails.
     pub async fn update<E>(
         &self,
+        requesters: &Requesters,
         change: impl Fn(&mut Libraries) -> std::result::Result<(), E>,
     ) -> Result<std::result::Result<(), E>> {
         for _ in 0..META_CONFLICTS_MAX {
@@ -73,7 +75,11 @@ impl Functions {
             }
             let condition = current.version.map_or(Condition::Absent, Condition::Version);
             let encoded = encode(&changed)?;
-            if self.metadata.write_value(functions_key(), encoded, Content::Octets, condition).await? {
+            if self
+                .metadata
+                .write_value(requesters, functions_key(), encoded, Content::Octets, condition)
+                .await?
+            {
                 self.metadata.storage.count_library_change();
                 return Ok(Ok(()));
             }

@@ -1,12 +1,13 @@
 //! Repeats a request that has resolved the name of a namespace with outdated metadata.
 //!
 //! A node resolves names in its local copy of the cluster metadata, which may be old. A new name may then
-//! be unknown, or a name may resolve to a namespace that has been deleted. The HTTP layer therefore runs a
+//! be unknown, or a name may resolve to a namespace that has been deleted. The HTTP layer therefore begins a
 //! request with `NameResolution::attempt`, and calls `should_retry` after an error that an old copy can
 //! cause. The *namespace epoch*, which increases with every change of a namespace, shows whether the copy
 //! has changed since the attempt.
 
-use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use tokio::time::{Instant, timeout_at};
@@ -14,33 +15,29 @@ use tokio::time::{Instant, timeout_at};
 use super::store::MetadataStore;
 use crate::errors::nothing_written;
 use crate::limits::FORBIDDEN_RECHECK_TIMEOUT;
-use crate::routing::namespace_identity::with_names;
+use crate::routing::Requesters;
+use crate::routing::namespace_identity::Names;
 
 /// The attempts of one request that refers to namespaces by name. Each attempt must resolve the names, and
 /// check the caller's permissions for the result.
 pub struct NameResolution<'a> {
     store: &'a MetadataStore,
-    /// The namespace epoch of the last attempt.
-    epoch: u64,
-    /// Whether the last attempt has used a namespace that was deleted since that epoch.
-    was_outdated: bool,
+    /// The names of the last attempt.
+    names: Option<Arc<Names>>,
     /// Whether the local copy of the metadata has been current at some time during the request.
     is_confirmed: bool,
 }
 
 impl<'a> NameResolution<'a> {
     pub(super) fn new(store: &'a MetadataStore) -> Self {
-        Self { store, epoch: 0, was_outdated: false, is_confirmed: false }
+        Self { store, names: None, is_confirmed: false }
     }
 
-    /// Runs one attempt. If one of its namespaces is deleted meanwhile, or has been deleted without this
-    /// node's knowledge, its reads and writes fail with `unknown-namespace`.
-    pub async fn attempt<F: Future>(&mut self, work: Pin<&mut F>) -> F::Output {
-        let metadata = self.store.get();
-        self.epoch = metadata.as_ref().map_or(0, |metadata| metadata.namespace_epochs.latest());
-        let (output, was_outdated) = with_names(metadata, work).await;
-        self.was_outdated = was_outdated;
-        output
+    /// Begins an attempt of these requesters. If one of its namespaces is deleted meanwhile, or has been
+    /// deleted without this node's knowledge, its reads and writes fail with `unknown-namespace`.
+    pub fn attempt(&mut self, requesters: &mut Requesters) {
+        self.names = Some(Arc::new(Names { metadata: self.store.get(), are_outdated: false.into() }));
+        requesters.names.clone_from(&self.names);
     }
 
     /// Returns whether outdated metadata can be the cause of this error.
@@ -56,8 +53,9 @@ impl<'a> NameResolution<'a> {
     pub async fn should_retry(&mut self, error: &Error, mut deadline: Instant) -> Result<bool> {
         // An attempt that used a deleted namespace is always repeated. Otherwise one successful refresh per
         // request is enough.
-        if self.was_outdated || self.is_confirmed {
-            return Ok(self.was_outdated);
+        let was_outdated = self.names.as_ref().is_some_and(|names| names.are_outdated.load(Relaxed));
+        if was_outdated || self.is_confirmed {
+            return Ok(was_outdated);
         }
 
         // In newer metadata, the name may resolve to a namespace that the caller may use. The wait for it
@@ -72,7 +70,8 @@ impl<'a> NameResolution<'a> {
             Err(Error::not_applied(ErrorKind::NoLeader, detail))
         });
         self.is_confirmed = refreshed.is_ok();
-        if self.store.get().is_some_and(|metadata| metadata.namespace_epochs.latest() > self.epoch) {
+        let epoch = self.names.as_deref().map_or(0, Names::epoch);
+        if self.store.get().is_some_and(|metadata| metadata.namespace_epochs.latest() > epoch) {
             return Ok(true);
         }
         match refreshed {

@@ -29,7 +29,7 @@ use crate::metadata::ClusterMetadata;
 use crate::reads::KeyCount;
 use crate::requests::Requests;
 use crate::routing::wait_deadline;
-use crate::{Consistency, Read, Scope};
+use crate::{Consistency, Read, RequestContext, Requesters, Scope};
 
 /// One more than the highest database number that can be assigned.
 const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
@@ -56,9 +56,9 @@ impl Namespaces {
     ///
     /// # Errors
     /// As for [`Node::count`](crate::Node::count), because the keys of all groups are counted.
-    pub async fn list(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
-        let counts = self.requests.reader.count(Scope::All, deadline).await?;
-        let metadata = self.catch_up_with_groups(deadline).await?;
+    pub async fn list(&self, context: RequestContext<'_>) -> Result<Vec<NamespaceView>> {
+        let counts = self.requests.reader.count(Scope::All, context).await?;
+        let metadata = self.catch_up_with_groups(context.deadline).await?;
         let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
         let ids: BTreeSet<NamespaceId> = ids.copied().collect();
         Ok(ids
@@ -84,6 +84,7 @@ impl Namespaces {
     /// As for [`Self::configure`].
     pub async fn change(
         &self,
+        requesters: &Requesters,
         name: &str,
         change: impl Fn(&mut NamespaceSettings),
     ) -> Result<NamespaceConfig> {
@@ -92,7 +93,8 @@ impl Namespaces {
             change(&mut settings);
             Ok(settings)
         };
-        self.configure(name, None, change, Instant::now() + self.requests.router.request_timeout()).await
+        let context = requesters.until(Instant::now() + self.requests.router.request_timeout());
+        self.configure(name, None, change, context).await
     }
 
     /// Like [`Self::change`], but `change` may fail. If the name is new and `db` is given, the namespace
@@ -107,9 +109,9 @@ impl Namespaces {
         name: &str,
         db: Option<NamespaceId>,
         change: impl Fn(&NamespaceSettings) -> Result<NamespaceSettings>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<NamespaceConfig> {
-        let changed = self.metadata.update(|metadata| {
+        let changed = self.metadata.update(context.requesters, |metadata| {
             let db = resolve(metadata, name, db)?;
             let settings = change(metadata.settings.entry(db).or_default())?;
             settings.check().map_err(|error| invalid_value(error.to_string()))?;
@@ -118,7 +120,7 @@ impl Namespaces {
             Ok(MetadataChange::Write(NamespaceConfig { name: display_name(metadata, db), db, settings }))
         });
         let config = changed.await?;
-        self.complete_changes(deadline).await?;
+        self.complete_changes(context.deadline).await?;
         Ok(config)
     }
 
@@ -129,7 +131,7 @@ impl Namespaces {
     /// `unknown-namespace`, `invalid-value` for `default`, or `conflict` if a user's rules refer to a
     /// database that can be used again. None of these is applied. Otherwise as for [`MetadataStore::update`]
     /// and [`Self::complete_changes`].
-    pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
+    pub async fn remove(&self, name: &str, context: RequestContext<'_>) -> Result<()> {
         let before = self.metadata.read_for_update().await?;
 
         // The number of a deleted namespace is accepted too, so that a client can repeat an interrupted
@@ -144,7 +146,7 @@ impl Namespaces {
             self.check_no_user_refers_to(id).await?;
         }
 
-        let removed = self.metadata.update(|metadata| {
+        let removed = self.metadata.update(context.requesters, |metadata| {
             // After a concurrent removal, the database may belong to another namespace.
             let is_same = metadata.namespace_epochs.deleted_at(id) == before.namespace_epochs.deleted_at(id);
             let exists = is_same && metadata.has_database(id);
@@ -154,14 +156,14 @@ impl Namespaces {
         removed.await?;
 
         if id >= NUMBERED_NAMESPACES {
-            let cleared = self.functions.update(|libraries| {
+            let cleared = self.functions.update(Requesters::NONE, |libraries| {
                 libraries.clear(id);
                 Ok::<(), Error>(())
             });
             cleared.await.map_err(partly_applied)??;
         }
 
-        self.complete_changes(deadline).await
+        self.complete_changes(context.deadline).await
     }
 
     /// Returns once this node and every data group have the changes that the meta group has committed.
@@ -174,15 +176,16 @@ impl Namespaces {
         let groups: Vec<GroupId> = metadata.groups.keys().copied().collect();
         // Stop waiting shortly before the deadline. At the deadline itself, the caller would replace this
         // error with a generic timeout.
-        self.requests.send_namespaces(&metadata, &groups, wait_deadline(deadline)).await.map_err(|error| {
-            Error {
+        self.requests
+            .send_namespaces(&metadata, &groups, RequestContext::internal(wait_deadline(deadline)))
+            .await
+            .map_err(|error| Error {
                 detail: format!(
                     "the change is recorded and will complete automatically, but {}",
                     error.detail
                 ),
                 ..partly_applied(error)
-            }
-        })
+            })
     }
 
     /// Fails if a user's rules refer to database `id`. The database outlives its name and can be used
@@ -214,12 +217,12 @@ impl Namespaces {
     ///
     /// # Errors
     /// As for [`Node::read`](crate::Node::read).
-    pub async fn confirm(&self, key: &Key, deadline: Instant) -> Result<u64> {
+    pub async fn confirm(&self, key: &Key, context: RequestContext<'_>) -> Result<u64> {
         let epoch = self.requests.router.metadata.namespace_epoch();
         if key.namespace() != DEFAULT_NAMESPACE {
             // Only the success of the read matters, so it requests no value.
             let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnixTime);
-            self.requests.reader.read_many(&[read], deadline).await.swap_remove(0)?;
+            self.requests.reader.read_many(&[read], context).await.swap_remove(0)?;
         }
         Ok(epoch)
     }

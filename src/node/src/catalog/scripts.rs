@@ -13,6 +13,7 @@ use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::collection::{Collection, CollectionCall, CollectionCommand};
 use quorate_state::command::{Command, Condition, Content, Expiry, Flush, OnCollection, Reply, Set, Txn};
 
+use crate::Requesters;
 use crate::catalog::store::MetadataStore;
 use crate::limits::{
     SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_USER_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
@@ -56,7 +57,7 @@ impl Scripts {
     /// # Errors
     /// `too-large` if the script cache or the user's share is full, or `timeout` if other nodes keep loading
     /// scripts for this user. Neither is applied. Otherwise as for [`MetadataStore::write`].
-    pub async fn load(&self, sha: &str, code: Bytes, user: &str) -> Result<()> {
+    pub async fn load(&self, requesters: &Requesters, sha: &str, code: Bytes, user: &str) -> Result<()> {
         let key = key(sha)?;
 
         // This is the size of the whole meta group in the local replica, so it includes the metadata and
@@ -75,7 +76,7 @@ impl Scripts {
         let bytes = code.len();
         let set = Command::Set(Set { key, value: code, content, expiry, condition });
         if user.is_empty() {
-            return self.metadata.execute(set).await.map(drop);
+            return self.metadata.execute(requesters, set).await.map(drop);
         }
 
         // The transaction is rejected if another node has changed the user's ledger since it was read.
@@ -83,7 +84,7 @@ impl Scripts {
         for _ in 0..SCRIPT_LOAD_ATTEMPTS_MAX {
             let mut txn = self.charge(user, sha, bytes).await?;
             txn.commands.push(set.clone());
-            if matches!(self.metadata.execute(Command::Txn(txn)).await?, Reply::Many(_)) {
+            if matches!(self.metadata.execute(requesters, Command::Txn(txn)).await?, Reply::Many(_)) {
                 return Ok(());
             }
         }
@@ -139,8 +140,8 @@ impl Scripts {
     ///
     /// # Errors
     /// As for [`MetadataStore::write`]: after an unknown outcome, the scripts may have been deleted.
-    pub async fn flush(&self) -> Result<()> {
-        match self.metadata.execute(Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
+    pub async fn flush(&self, requesters: &Requesters) -> Result<()> {
+        match self.metadata.execute(requesters, Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::Internal, rejection.to_string())),
             _ => Ok(()),
         }

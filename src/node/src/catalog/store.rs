@@ -33,6 +33,7 @@ use crate::requests::Requests;
 use crate::rpc;
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
+use crate::{RequestContext, Requesters};
 
 /// The namespace of internal keys, which clients cannot access.
 const SYSTEM: NamespaceId = NamespaceId::MAX;
@@ -149,7 +150,8 @@ impl MetadataStore {
             timeout_ms: META_TIMEOUT.as_millis() as u64,
             query: GroupQuery::Keys([(key, part)].into()),
         };
-        let found = self.requests.reader.read_group(read, Instant::now() + META_TIMEOUT).await?;
+        let context = RequestContext::internal(Instant::now() + META_TIMEOUT);
+        let found = self.requests.reader.read_group(read, context).await?;
         Ok(match found.reading.into_lookups().next() {
             Some(Lookup::Hit(entry)) => Some(entry),
             _ => None,
@@ -163,6 +165,7 @@ impl MetadataStore {
     /// is written in these cases. Otherwise as for [`Self::write`], whose outcome may be unknown.
     pub async fn update<T>(
         &self,
+        requesters: &Requesters,
         change: impl Fn(&mut ClusterMetadata) -> Result<MetadataChange<T>>,
     ) -> Result<T> {
         for _ in 0..META_CONFLICTS_MAX {
@@ -175,7 +178,7 @@ impl MetadataStore {
 
             // This advances the namespace epoch, the counter by which nodes notice changed namespaces.
             metadata.record_namespace_changes(&namespaces_before);
-            if self.write(&metadata, Condition::Version(version)).await? {
+            if self.write(requesters, &metadata, Condition::Version(version)).await? {
                 return Ok(value);
             }
         }
@@ -189,8 +192,8 @@ impl MetadataStore {
     ///
     /// # Errors
     /// As for [`Self::update`].
-    pub async fn modify(&self, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
-        self.update(move |metadata| {
+    pub async fn modify(&self, requesters: &Requesters, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
+        self.update(requesters, move |metadata| {
             change(metadata);
             Ok(MetadataChange::Write(()))
         })
@@ -204,30 +207,36 @@ impl MetadataStore {
     /// `no-leader` or `queue-full`, not applied, if no leader of the meta group accepts the write in time.
     /// `timeout` or `no-leader` with an unknown outcome if the write was sent but its result is not known by
     /// then.
-    pub async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
-        self.write_value(key(), to_json(metadata)?, Content::Json, condition).await
+    pub async fn write(
+        &self,
+        requesters: &Requesters,
+        metadata: &ClusterMetadata,
+        condition: Condition,
+    ) -> Result<bool> {
+        self.write_value(requesters, key(), to_json(metadata)?, Content::Json, condition).await
     }
 
     /// Writes a key that never expires. Returns `false` if the condition does not hold.
     pub(super) async fn write_value(
         &self,
+        requesters: &Requesters,
         key: Key,
         value: Vec<u8>,
         content: Content,
         condition: Condition,
     ) -> Result<bool> {
         let set = Set { key, value: value.into(), content, expiry: Expiry::Never, condition };
-        match self.execute(Command::Set(set)).await? {
+        match self.execute(requesters, Command::Set(set)).await? {
             Reply::Written(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             other => Err(Error::internal(format!("unexpected reply to a metadata write: {other:?}"))),
         }
     }
 
-    pub(super) async fn execute(&self, command: Command) -> Result<Reply> {
+    pub(super) async fn execute(&self, requesters: &Requesters, command: Command) -> Result<Reply> {
         let batch = Batch::new(&[command]);
-        let replies =
-            self.requests.writer.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
+        let context = requesters.until(Instant::now() + META_TIMEOUT);
+        let replies = self.requests.writer.write_group(META_GROUP, batch, context).await?;
         let reply = replies.replies.into_iter().next();
         reply.ok_or_else(|| Error::internal("the meta group sent no reply"))
     }

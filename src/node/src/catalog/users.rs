@@ -29,6 +29,7 @@ use quorate_state::command::{Condition, Content};
 use quorate_state::map::{Entry, Lookup};
 use tokio::time::sleep;
 
+use crate::Requesters;
 use crate::catalog::lost_credentials::{CredentialFile, LostCredentials};
 use crate::catalog::store::{MetadataStore, parse, to_json, users_key};
 use crate::errors::{conflict, invalid_value, nothing_written};
@@ -269,7 +270,7 @@ impl Users {
             let left = earlier.filter(|name| !is_configured(name) && registry.get(name).is_some());
             Ok(differing.chain(left).collect::<Vec<_>>().join(", "))
         };
-        let (differing, is_changed) = self.write(apply).await?;
+        let (differing, is_changed) = self.write(Requesters::NONE, apply).await?;
 
         if is_changed {
             tracing::info!("applied the users of the configuration");
@@ -357,10 +358,16 @@ impl Users {
     /// `invalid-value` for an invalid name or rule; `forbidden` if the user has, or would get, a permission
     /// that `caller` lacks; `conflict` if the registry is full. None of these is applied. Otherwise as for
     /// [`MetadataStore::update`].
-    pub async fn set<R: AsRef<[u8]>>(&self, caller: &User, name: &[u8], rules: &[R]) -> Result<()> {
+    pub async fn set<R: AsRef<[u8]>>(
+        &self,
+        requesters: &Requesters,
+        caller: &User,
+        name: &[u8],
+        rules: &[R],
+    ) -> Result<()> {
         let namespace = self.namespace_numbers().await?;
         let has_all_channels = self.authenticator.has_all_channels();
-        self.change(|registry| {
+        self.change(requesters, |registry| {
             let context = RuleContext { has_all_channels, namespace: &namespace };
             let new = User::new(name, random::bits64(), clock::wall_ms(), context).map_err(invalid_rule)?;
             registry.reclaim_for(new.name(), self.expiry_clocks());
@@ -378,7 +385,12 @@ impl Users {
     /// or the rules are missing or set a password. `not-ready` if the token expires, and this node does not
     /// know the meta group's time. Otherwise as for [`Self::set`]. After an unknown outcome, the user may
     /// exist although its password is lost.
-    pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
+    pub async fn create_token(
+        &self,
+        requesters: &Requesters,
+        caller: &User,
+        request: TokenRequest,
+    ) -> Result<(User, Secret)> {
         let TokenRequest { name, allow, expires_in, operations_per_second } = request;
         if operations_per_second == Some(0) {
             return Err(invalid_value("a token's rate limit must be at least 1 operation per second"));
@@ -397,7 +409,7 @@ impl Users {
             (user, token)
         };
 
-        self.change(|registry| {
+        self.change(requesters, |registry| {
             registry.reclaim_for(&name, self.expiry_clocks());
             if registry.to_change(caller, &name).map_err(refusal)?.is_some() {
                 return Err(conflict(format!(
@@ -415,7 +427,13 @@ impl Users {
     ///
     /// # Errors
     /// `invalid-value` if the rules are missing or are not permissions. Otherwise as for [`Self::set`].
-    pub async fn update_token(&self, caller: &User, id: u64, allow: &[String]) -> Result<Option<User>> {
+    pub async fn update_token(
+        &self,
+        requesters: &Requesters,
+        caller: &User,
+        id: u64,
+        allow: &[String],
+    ) -> Result<Option<User>> {
         let is_state =
             |rule: &&str| ["on", "off", "resetpass"].iter().any(|state| rule.eq_ignore_ascii_case(state));
         if let Some(rule) = split_rules(allow).find(is_state) {
@@ -424,7 +442,7 @@ impl Users {
 
         let namespace = self.namespace_numbers().await?;
         let has_all_channels = self.authenticator.has_all_channels();
-        self.change(|registry| {
+        self.change(requesters, |registry| {
             let Some(mut user) = registry.stored().find(|user| user.id() == id).cloned() else {
                 return Ok(None);
             };
@@ -441,8 +459,13 @@ impl Users {
     /// # Errors
     /// `conflict` if `default` is selected, or `forbidden` if a selected user has a permission that `caller`
     /// lacks. Neither is applied. Otherwise as for [`MetadataStore::update`].
-    pub async fn delete(&self, caller: &User, is_selected: impl Fn(&User) -> bool) -> Result<usize> {
-        self.change(|registry| {
+    pub async fn delete(
+        &self,
+        requesters: &Requesters,
+        caller: &User,
+        is_selected: impl Fn(&User) -> bool,
+    ) -> Result<usize> {
+        self.change(requesters, |registry| {
             let mut count = 0;
             for user in registry.all().iter().filter(|user| is_selected(user)) {
                 count += usize::from(registry.remove(caller, user.name()).map_err(refusal)?);
@@ -457,7 +480,7 @@ impl Users {
     /// # Errors
     /// `invalid-value`, not applied, if the ACL file cannot be read or has an invalid line. Otherwise as for
     /// [`Self::set`].
-    pub async fn load_file(&self, caller: &User) -> Result<()> {
+    pub async fn load_file(&self, requesters: &Requesters, caller: &User) -> Result<()> {
         let config = self.config.clone();
         let namespace = self.namespace_numbers().await?;
         let has_all_channels = self.authenticator.has_all_channels();
@@ -466,7 +489,8 @@ impl Users {
         let users = users.map_err(|error| invalid_value(format!("{error:#}; no user was changed")))?;
 
         let now = self.expiry_clocks();
-        self.change(|registry| registry.replace_all(caller, users.clone(), now).map_err(refusal)).await?;
+        self.change(requesters, |registry| registry.replace_all(caller, users.clone(), now).map_err(refusal))
+            .await?;
         self.reconfigure_credentials(&users).await;
         Ok(())
     }
@@ -513,8 +537,12 @@ impl Users {
     }
 
     /// Updates the registry, and applies the result on this node.
-    async fn change<T>(&self, change: impl Fn(&mut UserRegistry) -> Result<T>) -> Result<T> {
-        let (value, is_changed) = self.write(change).await?;
+    async fn change<T>(
+        &self,
+        requesters: &Requesters,
+        change: impl Fn(&mut UserRegistry) -> Result<T>,
+    ) -> Result<T> {
+        let (value, is_changed) = self.write(requesters, change).await?;
         if is_changed && let Err(error) = self.confirm().await {
             tracing::debug!(%error, "users updated, but the local copy could not be refreshed yet");
         }
@@ -522,7 +550,11 @@ impl Users {
     }
 
     /// Updates the registry by compare-and-set, retrying on conflict. Also returns whether it changed.
-    async fn write<T>(&self, change: impl Fn(&mut UserRegistry) -> Result<T>) -> Result<(T, bool)> {
+    async fn write<T>(
+        &self,
+        requesters: &Requesters,
+        change: impl Fn(&mut UserRegistry) -> Result<T>,
+    ) -> Result<(T, bool)> {
         for _ in 0..META_CONFLICTS_MAX {
             let (before, version) = self.read().await.map_err(nothing_written)?;
             let mut registry = before.clone();
@@ -532,7 +564,7 @@ impl Users {
             }
             let json = encode_within_limit(&mut registry, self.expiry_clocks())?;
             let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
-            if self.metadata.write_value(users_key(), json, Content::Json, condition).await? {
+            if self.metadata.write_value(requesters, users_key(), json, Content::Json, condition).await? {
                 return Ok((value, true));
             }
         }

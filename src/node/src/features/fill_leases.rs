@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::features::locks::{LockWaiter, block_until, refusal};
 use crate::limits::UNCACHEABLE_MS;
-use crate::{Node, Read, ReadOk, WriteOk};
+use crate::{Node, Read, ReadOk, RequestContext, WriteOk};
 
 /// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch
 /// concurrently instead of waiting for each other, like Varnish's hit-for-pass.
@@ -90,16 +90,16 @@ impl FillLeases<'_> {
     /// # Errors
     /// Those of [`Node::read`], and those of [`Node::write`] for the lease. The latter have no outcome: a
     /// lease that was granted nevertheless expires.
-    pub fn read_or_fill(
-        &self,
+    pub fn read_or_fill<'a>(
+        &'a self,
         read: Read,
         options: FillOptions,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(ReadOk, FillLease)>> {
+        context: RequestContext<'a>,
+    ) -> BoxFuture<'a, Result<(ReadOk, FillLease)>> {
         Box::pin(async move {
             let key = read.key.clone();
-            let found = self.node.read(read, deadline).await?;
-            self.fill_unless_fresh("", &key, Some(found), options, deadline).await
+            let found = self.node.read(read, context).await?;
+            self.fill_unless_fresh("", &key, Some(found), options, context).await
         })
     }
 
@@ -114,14 +114,14 @@ impl FillLeases<'_> {
         key: &Key,
         mut first_read: Option<ReadOk>,
         options: FillOptions,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<(ReadOk, FillLease)> {
         loop {
             let FillAttempt { found, lease, waiter } =
-                self.try_fill(owner, key, first_read.take(), options, deadline).await?;
+                self.try_fill(owner, key, first_read.take(), options, context).await?;
             let Some(mut waiter) = waiter else { return Ok((found, lease)) };
 
-            block_until(options.wait_until, self.await_fetch(key, &mut waiter, deadline)).await?;
+            block_until(options.wait_until, self.await_fetch(key, &mut waiter, context)).await?;
         }
     }
 
@@ -135,7 +135,7 @@ impl FillLeases<'_> {
         key: &Key,
         mut first_read: Option<ReadOk>,
         options: FillOptions,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<FillAttempt> {
         let locks = self.node.locks();
         let lease_key = key.fill_lease();
@@ -146,15 +146,15 @@ impl FillLeases<'_> {
             let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
             let found = match first_read.take() {
                 Some(found) => found,
-                None => self.node.read(read, deadline).await?,
+                None => self.node.read(read, context).await?,
             };
             if found.is_fresh(options.refresh) {
                 return finished(found, FillLease::NotNeeded);
             }
 
-            let (_, current) = locks.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
+            let (_, current) = locks.read_lock(&lease_key, context).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
-                match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, deadline).await {
+                match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, context).await {
                     Ok(Some(token)) => return finished(found, FillLease::Granted(token)),
                     Ok(None) => continue,
                     // A full cache cannot refresh a value, but serves it until it expires.
@@ -183,13 +183,13 @@ impl FillLeases<'_> {
     pub async fn try_fill_all(
         &self,
         fills: &[(Key, FillOptions)],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Vec<Result<(ReadOk, FillLease)>>> {
         let read = |key| Read::new(key, Consistency::Linearizable, ValuePart::Full);
         let reads: Vec<_> = fills.iter().map(|(key, _)| read(key.clone())).collect();
-        let values = self.node.read_pipeline(&reads, 1, deadline).await.results;
+        let values = self.node.read_pipeline(&reads, 1, context).await.results;
         let reads: Vec<_> = fills.iter().take(values.len()).map(|(key, _)| read(key.fill_lease())).collect();
-        let leases = self.node.inner.requests.reader.read_many(&reads, deadline).await;
+        let leases = self.node.inner.requests.reader.read_many(&reads, context).await;
 
         // The transaction validates every read, so all results hold at the moment of its commit.
         let as_found = |found: &ReadOk| {
@@ -222,8 +222,7 @@ impl FillLeases<'_> {
             return Ok(Vec::new());
         }
 
-        let mut grants = match self.node.write(Command::Txn(Txn::new(watched, acquisitions)), deadline).await
-        {
+        let mut grants = match self.node.write(Command::Txn(Txn::new(watched, acquisitions)), context).await {
             Ok(WriteOk { reply: Reply::Many(replies), .. }) => replies.into_iter(),
             Err(error) if error.outcome == Some(Outcome::Unknown) => return Err(error.without_outcome()),
             _ => return Ok(Vec::new()),
@@ -243,18 +242,23 @@ impl FillLeases<'_> {
     ///
     /// # Errors
     /// As for [`Self::read_or_fill`].
-    pub async fn await_fetch(&self, key: &Key, waiter: &mut LockWaiter, deadline: Instant) -> Result<()> {
+    pub async fn await_fetch(
+        &self,
+        key: &Key,
+        waiter: &mut LockWaiter,
+        context: RequestContext<'_>,
+    ) -> Result<()> {
         let locks = self.node.locks();
         let lease = waiter.current.clone();
         tokio::select! {
             biased;
             () = self.await_owner_down(&lease.owner) => {}
-            released = locks.await_release(waiter, deadline) => {
+            released = locks.await_release(waiter, context) => {
                 return released.map_err(Error::without_outcome);
             }
         }
 
-        match self.renew(key, lease.fence, Duration::ZERO, deadline).await {
+        match self.renew(key, lease.fence, Duration::ZERO, context).await {
             Err(error) if error.kind != ErrorKind::VersionMismatch => Err(error.without_outcome()),
             _ => Ok(()),
         }
@@ -275,7 +279,7 @@ impl FillLeases<'_> {
         owner: &str,
         found: &ReadOk,
         ttl: Duration,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Option<FillToken>> {
         let lease = AcquireLock::new(key.fill_lease(), owner.to_owned(), ttl.as_millis() as u64);
         // The leases of all clients have the same empty owner name. Without the second condition, clients
@@ -284,7 +288,7 @@ impl FillLeases<'_> {
         let txn = Command::Txn(Txn::new(watched, vec![Command::AcquireLock(lease)]));
 
         // If the outcome is unknown, the lease simply expires.
-        let written = self.node.write(txn, deadline).await.map_err(Error::without_outcome)?;
+        let written = self.node.write(txn, context).await.map_err(Error::without_outcome)?;
         let reply = match written.reply {
             Reply::Rejected(Rejection::VersionMismatch { .. }) => return Ok(None),
             Reply::Many(mut replies) => replies.pop().unwrap_or(Reply::Done),
@@ -302,8 +306,13 @@ impl FillLeases<'_> {
     ///
     /// # Errors
     /// `version-mismatch`, not applied, if the token is no longer valid. Otherwise as for [`Node::write`].
-    pub async fn write_filled(&self, set: Set, token: FillToken, deadline: Instant) -> Result<WriteOk> {
-        self.write(Fill::value(set, token), deadline).await
+    pub async fn write_filled(
+        &self,
+        set: Set,
+        token: FillToken,
+        context: RequestContext<'_>,
+    ) -> Result<WriteOk> {
+        self.write(Fill::value(set, token), context).await
     }
 
     /// Deletes a key and caches its absence for `ttl_ms`, or until one of the `tags` is invalidated. With a
@@ -317,9 +326,9 @@ impl FillLeases<'_> {
         ttl_ms: u64,
         tags: Tags,
         token: Option<FillToken>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
-        self.write(Fill::marker(key.clone(), Fill::ABSENT, ttl_ms, tags, token), deadline).await
+        self.write(Fill::marker(key.clone(), Fill::ABSENT, ttl_ms, tags, token), context).await
     }
 
     /// Deletes a key, and records for a short time that its origin forbids caching it.
@@ -327,19 +336,19 @@ impl FillLeases<'_> {
         &self,
         key: &Key,
         token: FillToken,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         self.write(
             Fill::marker(key.clone(), UNCACHEABLE, UNCACHEABLE_MS, Tags::default(), Some(token)),
-            deadline,
+            context,
         )
         .await
     }
 
     /// Returns whether the origin recently forbade caching a key.
-    pub(crate) async fn is_uncacheable(&self, key: &Key, deadline: Instant) -> Result<bool> {
+    pub(crate) async fn is_uncacheable(&self, key: &Key, context: RequestContext<'_>) -> Result<bool> {
         let (_, lease) =
-            self.node.locks().read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
+            self.node.locks().read_lock(&key.fill_lease(), context).await.map_err(Error::without_outcome)?;
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
@@ -352,10 +361,10 @@ impl FillLeases<'_> {
         key: &Key,
         token: FillToken,
         ttl: Duration,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         let renew = RenewFillLease::new(key.clone(), token, ttl.as_millis() as u64);
-        let written = self.node.write(Command::RenewFillLease(renew), deadline).await?;
+        let written = self.node.write(Command::RenewFillLease(renew), context).await?;
         match written.reply {
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Err(lease_ended().group(written.group)),
             Reply::Rejected(_) => Err(refusal(written.reply).group(written.group)),
@@ -363,8 +372,8 @@ impl FillLeases<'_> {
         }
     }
 
-    async fn write(&self, fill: Fill, deadline: Instant) -> Result<WriteOk> {
-        let written = self.node.write(Command::Fill(fill), deadline).await?;
+    async fn write(&self, fill: Fill, context: RequestContext<'_>) -> Result<WriteOk> {
+        let written = self.node.write(Command::Fill(fill), context).await?;
 
         // `Deleted` means that a tag has been invalidated since the token was issued, so the command has
         // only ended the lease.

@@ -15,9 +15,8 @@ use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Guarded, IdempotentRequest, Rejection, Reply};
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::AccessKind;
-use tokio::time::Instant;
 
-use crate::{Acknowledge, Node, Order, Read, ReadOk, WriteOk};
+use crate::{Acknowledge, Node, Order, Read, ReadOk, RequestContext, WriteOk};
 
 /// One copy of a batch with an idempotency key. The caller passes the operations on each key in their order.
 #[derive(Debug)]
@@ -28,7 +27,7 @@ pub struct IdempotentBatch<'a> {
     /// The operations that were refused for good and have no record, with their keys, by the keys of their
     /// records.
     refused: Mutex<BTreeMap<Key, (Key, Box<IdempotentRequest>)>>,
-    deadline: Instant,
+    context: RequestContext<'a>,
 }
 
 impl<'a> IdempotentBatch<'a> {
@@ -38,7 +37,7 @@ impl<'a> IdempotentBatch<'a> {
         node: &'a Node,
         namespaces: impl Iterator<Item = NamespaceId>,
         refusal: Option<&Error>,
-        deadline: Instant,
+        context: RequestContext<'a>,
     ) -> Self {
         let mut counts: BTreeMap<NamespaceId, usize> = BTreeMap::new();
         for namespace in namespaces {
@@ -53,7 +52,7 @@ impl<'a> IdempotentBatch<'a> {
                 throttled.insert(namespace, error);
             }
         }
-        Self { node, throttled, refused: Mutex::default(), deadline }
+        Self { node, throttled, refused: Mutex::default(), context }
     }
 
     /// Executes reads that no later operation of the batch overwrites, like [`Node::read_many`].
@@ -63,7 +62,7 @@ impl<'a> IdempotentBatch<'a> {
             reads.into_iter().filter(|read| self.throttling_of(&read.key).is_none()).collect();
 
         trace::record_access(AccessKind::Read, admitted.len(), admitted.first().map(|read| &read.key));
-        let found = self.node.inner.requests.reader.read_many(&admitted, self.deadline).await;
+        let found = self.node.inner.requests.reader.read_many(&admitted, self.context).await;
         with_refusals(&refusals, self.node.count_reads(&admitted, found))
     }
 
@@ -147,9 +146,8 @@ impl<'a> IdempotentBatch<'a> {
         let refusals: Vec<Option<&Error>> = writes.iter().map(refusal_of).collect();
 
         let requests = &self.node.inner.requests;
-        let send = |writes| {
-            requests.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, self.deadline)
-        };
+        let send =
+            |writes| requests.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, self.context);
         let admitted: Vec<Command>;
         let written = if refusals.iter().all(Option::is_none) {
             send(writes).await
@@ -159,7 +157,7 @@ impl<'a> IdempotentBatch<'a> {
         };
 
         let mut results = with_refusals(&refusals, written.results);
-        self.node.unwrap_results(writes, &mut results, self.deadline).await;
+        self.node.unwrap_results(writes, &mut results, self.context).await;
 
         for (write, result) in writes.iter().zip(&results) {
             // A skip has no commands. If even that is refused, the operations after it stay unexecuted.

@@ -23,7 +23,7 @@ use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::requests::Requests;
 use crate::routing::{moving, should_reroute};
 use crate::writes::staging::rejected;
-use crate::{Consistency, Read};
+use crate::{Consistency, Read, RequestContext};
 
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,7 +42,7 @@ impl Requests {
         &self,
         keys: Vec<CopiedKey>,
         replaces: bool,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<ImportCounts> {
         let mut left = keys;
         let mut counts = ImportCounts::default();
@@ -52,11 +52,11 @@ impl Requests {
             let writes = chunks.into_iter().map(async |(group, keys)| {
                 let import = Command::Import(Import { replaces, keys });
                 let batch = Batch::new(&[&import]);
-                (group, import, self.writer.write_group(group, batch, deadline).await)
+                (group, import, self.writer.write_group(group, batch, context).await)
             });
 
             for (group, import, response) in join_all(writes).await {
-                match counts_of(group, response, deadline).map_err(partly_applied)? {
+                match counts_of(group, response, context.deadline).map_err(partly_applied)? {
                     Some(ImportCounts { written, existing }) => {
                         counts.written += written;
                         counts.existing += existing;
@@ -85,12 +85,12 @@ impl Requests {
         &self,
         ImportChunk { id, sequence, stored_bytes, mut key, chunk, .. }: ImportChunk,
         replaces: bool,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<ImportCounts> {
         if sequence == 0 && !replaces {
             let reads = [Read::new(key.key.clone(), Consistency::Linearizable, ValuePart::Metadata)];
             let found =
-                self.reader.read_many(&reads, deadline).await.pop().transpose().map_err(nothing_written)?;
+                self.reader.read_many(&reads, context).await.pop().transpose().map_err(nothing_written)?;
             if found.is_some_and(|found| found.entry.is_some()) {
                 return Ok(ImportCounts { written: 0, existing: 1 });
             }
@@ -100,7 +100,7 @@ impl Requests {
         let ends_value = is_last(&chunk);
         let start = (sequence == 0).then(|| self.writer.imported_start(key.key.namespace(), stored_bytes));
         let batch = Batch::new(&[Command::Stage(Stage { id, sequence, start, chunk })]);
-        let mut written = self.writer.write_group(group, batch, deadline).await.map_err(nothing_written)?;
+        let mut written = self.writer.write_group(group, batch, context).await.map_err(nothing_written)?;
         match written.replies.pop() {
             Some(Reply::Length(chunks)) if chunks > sequence => {}
             Some(Reply::Rejected(Rejection::InvalidArgument(reason))) => {
@@ -118,7 +118,7 @@ impl Requests {
         if let Some(entry) = &mut key.entry {
             entry.content = Content::Staged(id);
         }
-        self.import(vec![key], replaces, deadline).await
+        self.import(vec![key], replaces, context).await
     }
 
     /// Splits keys by group, into lists that each become one log entry. These lists are unrelated to the

@@ -27,7 +27,7 @@ use crate::limits::{
     LOCK_CANCELLATION_TIMEOUT, REMOTE_BLOCK_MAX, RESERVED_LOCK_PAUSE, ROUTE_PAUSE, WATCH_PROGRESS_DEFAULT,
 };
 use crate::routing::wait_deadline;
-use crate::{Node, QueuedRequest, Read, ReadOk, WatchSpec, Watcher, Write, WriteOk};
+use crate::{Node, QueuedRequest, Read, ReadOk, RequestContext, WatchSpec, Watcher, Write, WriteOk};
 
 /// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +114,12 @@ impl Locks<'_> {
     ///
     /// # Errors
     /// As for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
-    pub async fn acquire(&self, mut write: Write, mut wait: LockWait, deadline: Instant) -> Result<WriteOk> {
+    pub async fn acquire(
+        &self,
+        mut write: Write,
+        mut wait: LockWait,
+        context: RequestContext<'_>,
+    ) -> Result<WriteOk> {
         let router = &self.node.inner.requests.router;
         let record_key = write.idempotency.as_ref().map(|request| request.record_key.clone());
         let mut queued: Option<QueuedRequest> = None;
@@ -130,7 +135,7 @@ impl Locks<'_> {
                 queued.keeps_place = wait.keeps_place && !waits;
             }
 
-            let written = self.node.write(write.clone(), deadline).await;
+            let written = self.node.write(write.clone(), context).await;
             let is_stored = written.as_ref().is_ok_and(|written| written.is_stored);
             let Command::AcquireLock(acquire) = &write.command else { return Err(no_key()) };
             let new_request = || QueuedRequest::new(router, acquire, record_key.as_ref());
@@ -156,7 +161,7 @@ impl Locks<'_> {
 
             let queued = queued.get_or_insert_with(new_request);
             if Instant::now() < wait.until {
-                match block_until(wait.until, Box::pin(self.await_chance(queued, deadline))).await {
+                match block_until(wait.until, Box::pin(self.await_chance(queued, context))).await {
                     // The wait was cancelled. One more attempt stores the refusal.
                     Err(error) if error.kind == ErrorKind::Locked => wait = LockWait::until(Instant::now()),
                     result => result?,
@@ -186,7 +191,7 @@ impl Locks<'_> {
     /// # Errors
     /// `locked` if the owner has [cancelled](Self::cancel_wait) its wait. Otherwise as for
     /// [`Self::await_release`].
-    pub async fn await_chance(&self, queued: &QueuedRequest, deadline: Instant) -> Result<()> {
+    pub async fn await_chance(&self, queued: &QueuedRequest, context: RequestContext<'_>) -> Result<()> {
         // The wait is limited, because a deposed leader may not notice that, while the next attempt does.
         match queued.wait(&self.node.inner.requests.router, REMOTE_BLOCK_MAX).await {
             Ok(()) => {}
@@ -197,9 +202,9 @@ impl Locks<'_> {
             }
             Err(NoPlace::Full) => {
                 let key = &queued.request.key;
-                match self.read_lock(key, deadline).await? {
+                match self.read_lock(key, context).await? {
                     (_, Some(current)) if current.owner != queued.request.owner => {
-                        self.await_release(&mut self.waiter(key, current), deadline).await?;
+                        self.await_release(&mut self.waiter(key, current), context).await?;
                     }
                     _ => sleep(RESERVED_LOCK_PAUSE).await,
                 }
@@ -213,8 +218,8 @@ impl Locks<'_> {
     /// # Errors
     /// `invalid-value` if the TTL exceeds the namespace's maximum, or if the key contains something other
     /// than a lock. Otherwise as for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
-    pub async fn try_acquire(&self, acquire: AcquireLock, deadline: Instant) -> Result<LockResult> {
-        LockResult::of(self.node.write(Command::AcquireLock(acquire), deadline).await?)
+    pub async fn try_acquire(&self, acquire: AcquireLock, context: RequestContext<'_>) -> Result<LockResult> {
+        LockResult::of(self.node.write(Command::AcquireLock(acquire), context).await?)
     }
 
     /// Prepares to watch a lock, which an attempt has just found in the state `current`.
@@ -235,7 +240,7 @@ impl Locks<'_> {
     ///
     /// # Errors
     /// As for [`Self::get`], with the outcome "not applied". `deadline` limits the reads, but not the wait.
-    pub async fn await_release(&self, waiter: &mut LockWaiter, deadline: Instant) -> Result<()> {
+    pub async fn await_release(&self, waiter: &mut LockWaiter, context: RequestContext<'_>) -> Result<()> {
         loop {
             // The lock may be released before the watch begins, so it is also read once the watch has
             // begun.
@@ -247,7 +252,7 @@ impl Locks<'_> {
 
             // If the caller cancels this read, the resumed wait must repeat it without another event.
             waiter.next_read = Instant::now();
-            match self.read_lock(&waiter.key, deadline).await? {
+            match self.read_lock(&waiter.key, context).await? {
                 (_, Some(lock)) if lock.fence == waiter.current.fence => waiter.next_read = lock.expires_at(),
                 _ => return Ok(()),
             }
@@ -258,15 +263,19 @@ impl Locks<'_> {
     ///
     /// # Errors
     /// `invalid-value` if the key contains something other than a lock. Otherwise as for [`Node::read`].
-    pub async fn get(&self, key: &Key, deadline: Instant) -> Result<Option<LockInfo>> {
-        Ok(self.read_lock(key, deadline).await.map_err(Error::without_outcome)?.1)
+    pub async fn get(&self, key: &Key, context: RequestContext<'_>) -> Result<Option<LockInfo>> {
+        Ok(self.read_lock(key, context).await.map_err(Error::without_outcome)?.1)
     }
 
     /// Reads a lock linearizably. Returns the result of the read, and the lock unless it is free.
-    pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
+    pub(crate) async fn read_lock(
+        &self,
+        key: &Key,
+        context: RequestContext<'_>,
+    ) -> Result<(ReadOk, Option<LockInfo>)> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
-        let found = self.node.inner.requests.reader.read_many(&[read], deadline).await.into_iter().next();
+        let found = self.node.inner.requests.reader.read_many(&[read], context).await.into_iter().next();
         let none = || {
             Err(Error::of_read(
                 ErrorKind::Internal,

@@ -40,7 +40,7 @@ use crate::limits::{
     GROUP_TIME_READ_TIMEOUT, MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_STATES_MAX,
     MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
 };
-use crate::{Node, Read, ReadOk};
+use crate::{Node, Read, ReadOk, RequestContext, Requesters};
 
 /// The namespace in which mirrors store their cursors.
 pub const CURSORS: &str = "mirrors";
@@ -298,9 +298,9 @@ impl Mirror<'_> {
         namespace: &str,
         keys: &[(Bytes, Option<KnownDeletion>)],
         only_gone: bool,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Vec<ReadState>> {
-        let namespaces = self.namespace_ids(namespace).await?;
+        let namespaces = self.namespace_ids(namespace, context.requesters).await?;
         let settings = self.node.namespaces().settings_of(namespaces.own);
         let lifetime_ms = settings.ttl_max_ms.into_iter().chain(settings.idle_ttl_ms).min();
         let cluster = self.own_cluster()?;
@@ -311,7 +311,7 @@ impl Mirror<'_> {
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
             let names = left.iter().map(|(key, _)| key);
-            let found = self.read_with_stamps(names, namespaces, part.clone(), deadline).await?;
+            let found = self.read_with_stamps(names, namespaces, part.clone(), context).await?;
 
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
@@ -354,10 +354,10 @@ impl Mirror<'_> {
         namespace: &str,
         from: &Bytes,
         states: Vec<(Bytes, MirroredState)>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<MergeCounts> {
         let has_several_keys = states.len() > 1;
-        let merged = self.merge_each(namespace, from, states, deadline).await;
+        let merged = self.merge_each(namespace, from, states, context).await;
         if has_several_keys { merged.map_err(partly_applied) } else { merged }
     }
 
@@ -367,15 +367,15 @@ impl Mirror<'_> {
         namespace: &str,
         from: &Bytes,
         mut states: Vec<(Bytes, MirroredState)>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<MergeCounts> {
-        let namespaces = self.namespace_ids(namespace).await?;
-        self.ensure_namespace(CURSORS).await?;
+        let namespaces = self.namespace_ids(namespace, context.requesters).await?;
+        self.ensure_namespace(CURSORS, context.requesters).await?;
         let cluster = self.own_cluster()?;
         let mut counts = MergeCounts::default();
         for _ in 0..MIRROR_TRIES_MAX {
             let names = states.iter().map(|(key, _)| key);
-            let found = self.read_with_stamps(names, namespaces, ValuePart::Metadata, deadline).await?;
+            let found = self.read_with_stamps(names, namespaces, ValuePart::Metadata, context).await?;
             let mut tried = Vec::new();
             let mut commands = Vec::new();
             for (pair, (key, state)) in found.chunks(2).zip(states) {
@@ -404,7 +404,7 @@ impl Mirror<'_> {
             }
             states = Vec::new();
             for (result, (is_applied, tried)) in
-                self.node.write_many(&commands, deadline).await.into_iter().zip(tried)
+                self.node.write_many(&commands, context).await.into_iter().zip(tried)
             {
                 match result?.reply {
                     Reply::Many(replies) => {
@@ -430,17 +430,17 @@ impl Mirror<'_> {
     }
 
     /// Returns the ids of a namespace and of the namespace of its stamps, which is created if necessary.
-    async fn namespace_ids(&self, namespace: &str) -> Result<MirrorNamespaces> {
-        let own = self.node.namespace(namespace)?;
-        let stamps = self.ensure_namespace(&format!("{namespace}{MIRROR_STAMPS}")).await?;
+    async fn namespace_ids(&self, namespace: &str, requesters: &Requesters) -> Result<MirrorNamespaces> {
+        let own = self.node.namespace(namespace, requesters)?;
+        let stamps = self.ensure_namespace(&format!("{namespace}{MIRROR_STAMPS}"), requesters).await?;
         Ok(MirrorNamespaces { own, stamps })
     }
 
-    async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
-        if let Ok(id) = self.node.namespace(name) {
+    async fn ensure_namespace(&self, name: &str, requesters: &Requesters) -> Result<NamespaceId> {
+        if let Ok(id) = self.node.namespace(name, requesters) {
             return Ok(id);
         }
-        Ok(self.node.namespaces().change(name, |_| {}).await?.db)
+        Ok(self.node.namespaces().change(requesters, name, |_| {}).await?.db)
     }
 
     fn own_cluster(&self) -> Result<Bytes> {
@@ -456,7 +456,7 @@ impl Mirror<'_> {
         keys: impl Iterator<Item = &'a Bytes>,
         namespaces: MirrorNamespaces,
         part: ValuePart,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Vec<Result<ReadOk>>> {
         let mut reads = Vec::new();
         for key in keys {
@@ -465,7 +465,7 @@ impl Mirror<'_> {
                 reads.push(Read::new(key, Consistency::Linearizable, part));
             }
         }
-        Ok(self.node.read_many(reads, deadline).await)
+        Ok(self.node.read_many(reads, context).await)
     }
 }
 

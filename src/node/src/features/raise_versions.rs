@@ -8,8 +8,8 @@ use quorate_primitives::GroupId;
 use quorate_primitives::limits::RAISED_VERSION_MAX;
 use quorate_runtime::clock;
 use quorate_state::command::{Command, RaiseVersions};
-use tokio::time::Instant;
 
+use crate::RequestContext;
 use crate::errors::{invalid_value, partly_applied};
 use crate::limits::RAISED_VERSION_MARGIN;
 use crate::metadata::ClusterMetadata;
@@ -21,7 +21,7 @@ impl Requests {
         &self,
         metadata: &ClusterMetadata,
         above: u64,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
         if above > RAISED_VERSION_MAX {
             return Err(invalid_value(format!(
@@ -32,7 +32,7 @@ impl Requests {
 
         let raises = metadata.groups.keys().map(async |&group| {
             let raise = Command::RaiseVersions(RaiseVersions { version: self.raised_version(group, above) });
-            match self.writer.write_group(group, Batch::new(&[raise]), deadline).await {
+            match self.writer.write_group(group, Batch::new(&[raise]), context).await {
                 Err(error) if !self.router.is_removed(group) => Err(partly_applied(error)),
                 _ => Ok(()),
             }

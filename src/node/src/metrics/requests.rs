@@ -244,7 +244,7 @@ mod tests {
         ];
         let commands = [delete(), delete(), delete()];
         let work = async { operations.written(&commands, &result) };
-        trace::with_context(trace::RequestContext::new(Protocol::Resp, None, false), work).await;
+        trace::with_context(trace::TraceContext::new(Some(Protocol::Resp), None, false), work).await;
         operations.written(&commands[..1], &result[2..]);
         let text = text(&operations);
         for (protocol, outcome) in

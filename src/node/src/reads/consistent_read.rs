@@ -19,12 +19,11 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::GROUPS_MAX;
 use quorate_state::command::Condition;
 use quorate_state::map::Revision;
-use tokio::time::Instant;
 
 use crate::metadata::META_GROUP;
 use crate::reads::Reader;
 use crate::rpc::GroupRead;
-use crate::{Read, ReadOk};
+use crate::{Read, ReadOk, RequestContext};
 
 /// For each group, the highest revision (the value of the group's change counter) that this node has seen
 /// in a response.
@@ -131,7 +130,7 @@ impl Reader {
     pub(crate) async fn are_unchanged(
         &self,
         watched: &[(Key, Condition)],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<bool> {
         let mut groups: BTreeMap<GroupId, Vec<(&Key, Condition)>> = BTreeMap::new();
         for (key, condition) in watched {
@@ -139,7 +138,7 @@ impl Reader {
         }
         let checks = groups.into_iter().map(async |(group, keys)| {
             let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::Compare(keys));
-            let response = self.read_group(read, deadline).await;
+            let response = self.read_group(read, context).await;
             response.map(|response| response.reading.output == QueryOutput::Compared(true))
         });
         let responses: Result<Vec<bool>> = join_all(checks).await.into_iter().collect();

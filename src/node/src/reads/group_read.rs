@@ -36,6 +36,7 @@ use crate::routing::namespace_identity::check_identity;
 use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
+use crate::{RequestContext, Requesters};
 
 /// Executes reads.
 pub struct Reader {
@@ -69,10 +70,14 @@ impl Reader {
     /// `no-leader` if no replica serves the read before the deadline, `moving` if the group was removed,
     /// `unknown-namespace` if a namespace was deleted, or a replica's refusal, such as `queue-full`. The
     /// error has no outcome.
-    pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
+    pub async fn read_group(
+        &self,
+        read: GroupRead<impl ToRead>,
+        context: RequestContext<'_>,
+    ) -> Result<GroupResponse> {
         loop {
-            let own = self.own_epochs(&read.query).map_err(Error::without_outcome)?;
-            let response = self.read_any_replica(&read, deadline).await?;
+            let own = self.own_epochs(&read.query, context.requesters).map_err(Error::without_outcome)?;
+            let response = self.read_any_replica(&read, context.deadline).await?;
             let found = response.reading.epochs;
             if found.latest > own.latest {
                 self.router.metadata.report_epoch(found.latest);
@@ -83,18 +88,18 @@ impl Reader {
             }
             drop(response);
             let agreement =
-                self.router.await_agreement(read.group, own.deleted_at, found.deleted_at, deadline);
+                self.router.await_agreement(read.group, own.deleted_at, found.deleted_at, context.deadline);
             Box::pin(agreement).await.map_err(Error::without_outcome)?;
         }
     }
 
     /// Returns the namespace epochs that a group reports for this query if it agrees with this node's
     /// metadata.
-    fn own_epochs(&self, query: &GroupQuery<impl ToRead>) -> Result<ReadEpochs> {
+    fn own_epochs(&self, query: &GroupQuery<impl ToRead>, requesters: &Requesters) -> Result<ReadEpochs> {
         let epochs_in = |metadata: &ClusterMetadata| {
             let mut epochs = ReadEpochs { latest: metadata.namespace_epochs.latest(), deleted_at: 0 };
             let mut failure = None;
-            query.for_each_namespace(|namespace| match check_identity(metadata, namespace) {
+            query.for_each_namespace(|namespace| match check_identity(metadata, namespace, requesters) {
                 Ok(deleted_at) => epochs.deleted_at = epochs.deleted_at.max(deleted_at),
                 Err(error) => failure = Some(error),
             });
@@ -152,10 +157,10 @@ impl Reader {
         &self,
         group: GroupId,
         consistency: Consistency,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
         let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Compare(Vec::new()));
-        self.read_group(read, deadline).await.map(drop)
+        self.read_group(read, context).await.map(drop)
     }
 
     /// Declines a read unless this replica leads its group. Also refuses it if a key waits for a

@@ -5,18 +5,17 @@ use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
 use quorate_state::command::IdempotentRequest;
 use quorate_state::map::ValuePart;
-use tokio::time::Instant;
 
 use super::Reader;
 use crate::errors::nothing_written;
-use crate::{Read, WriteOk};
+use crate::{Read, RequestContext, WriteOk};
 
 impl Reader {
     /// Returns the reply that each request gets from its record, or `None` if it has no record.
     pub(crate) async fn read_records(
         &self,
         requests: &[&IdempotentRequest],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Vec<Result<Option<WriteOk>>> {
         let mut reads = Vec::with_capacity(requests.len());
         for request in requests {
@@ -24,7 +23,7 @@ impl Reader {
         }
 
         let mut replays = Vec::with_capacity(requests.len());
-        for (request, found) in requests.iter().zip(self.read_many(&reads, deadline).await) {
+        for (request, found) in requests.iter().zip(self.read_many(&reads, context).await) {
             replays.push(found.map_err(nothing_written).map(|found| {
                 let reply = request.reply_from(found.entry?.value);
                 Some(WriteOk::new(found.group, found.time_ms, reply))

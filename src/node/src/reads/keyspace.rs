@@ -21,9 +21,9 @@ use quorate_primitives::time::GroupTime;
 use quorate_runtime::random;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
-use tokio::time::Instant;
 
 use super::Reader;
+use crate::RequestContext;
 use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_PASSES_MAX, SCAN_WIDENING};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
@@ -105,7 +105,12 @@ impl Reader {
     ///
     /// Slots are scanned in order, so only the groups that contribute to the page are queried. The first
     /// query covers the estimated number of slots for one page, and each further query covers more.
-    pub(crate) async fn scan(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
+    pub(crate) async fn scan(
+        &self,
+        scan: Scan,
+        prefix: &[u8],
+        context: RequestContext<'_>,
+    ) -> Result<ScanPage> {
         let from = Position::from_number(scan.cursor).ok_or_else(|| {
             Error::of_read(
                 ErrorKind::BadRequest,
@@ -140,7 +145,7 @@ impl Reader {
             };
 
             let range = QueryRange { scope, from: from.slot(), slots, groups_max: SCAN_GROUPS_MAX };
-            let (seen, end) = self.read_all(range, scan.consistency, walk, deadline).await?;
+            let (seen, end) = self.read_all(range, scan.consistency, walk, context).await?;
             position = page.add(seen, end, remaining);
 
             if page.rows.len() >= limit || page.value_bytes() >= SCAN_BYTES_MAX {
@@ -169,11 +174,11 @@ impl Reader {
     pub(crate) async fn count(
         &self,
         scope: Scope,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<BTreeMap<NamespaceId, KeyCount>> {
         let range = QueryRange::all(scope);
         let count = |slots: &[SlotSpan], _| GroupQuery::Count(slots.to_vec());
-        let (seen, _) = self.read_all(range, Consistency::Linearizable, count, deadline).await?;
+        let (seen, _) = self.read_all(range, Consistency::Linearizable, count, context).await?;
         let mut namespaces: BTreeMap<NamespaceId, Vec<(Usage, GroupTime)>> = BTreeMap::new();
         for response in seen.into_iter().map(|seen| seen.reading) {
             let QueryOutput::Count(counts) = response.output else { continue };
@@ -192,15 +197,15 @@ impl Reader {
         &self,
         namespace: NamespaceId,
         scope: Scope,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Option<Key>> {
         let anywhere = Position::within(random::below(SLOTS.into()) as Slot, 0);
-        let Some(first) = self.some_keys(namespace, scope, anywhere, 1, deadline).await?.pop() else {
+        let Some(first) = self.some_keys(namespace, scope, anywhere, 1, context).await?.pop() else {
             return Ok(None);
         };
         let slot = first.slot();
         let within = Position::within(slot, random::bits64() as u32);
-        let mut some = self.some_keys(namespace, Scope::Slot(slot), within, RANDOM_SAMPLE, deadline).await?;
+        let mut some = self.some_keys(namespace, Scope::Slot(slot), within, RANDOM_SAMPLE, context).await?;
         // The slot's keys may all have been removed since the first key was found.
         if some.is_empty() {
             return Ok(Some(first));
@@ -215,14 +220,14 @@ impl Reader {
         scope: Scope,
         from: Position,
         limit: usize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Vec<Key>> {
         let consistency = Consistency::Linearizable;
         let values = false;
         for start in [from.to_number(), 0] {
             let mut scan = Scan { namespace, scope, cursor: start, limit, values, consistency };
             loop {
-                let page = self.scan(scan.clone(), &[], deadline).await?;
+                let page = self.scan(scan.clone(), &[], context).await?;
                 if !page.found.is_empty() {
                     return Ok(page.found.into_iter().map(|(key, _)| key).collect());
                 }
@@ -243,17 +248,17 @@ impl Reader {
         range: QueryRange,
         consistency: Consistency,
         query: impl Fn(&[SlotSpan], usize) -> GroupQuery,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<(Vec<GroupResponse>, Option<Position>)> {
         loop {
             let plan = self.plan_query(range)?;
             let reads = plan.groups.iter().map(|(&group, slots)| {
                 let read = GroupRead::new(group, consistency, query(slots, plan.groups.len()));
-                async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
+                async move { Ok::<_, Error>((group, self.read_group(read, context).await?)) }
             });
             let seen = match try_join_all(reads).await {
                 // One of the groups has been removed, and the slot table shows that now.
-                Err(error) if should_reroute(&error, deadline) => {
+                Err(error) if should_reroute(&error, context.deadline) => {
                     self.router.await_table().await;
                     continue;
                 }
@@ -263,7 +268,7 @@ impl Reader {
             else {
                 return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), plan.end));
             };
-            self.router.await_move(*group, deadline).await.map_err(Error::without_outcome)?;
+            self.router.await_move(*group, context.deadline).await.map_err(Error::without_outcome)?;
         }
     }
 

@@ -26,7 +26,7 @@ use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
 use crate::routing::namespace_identity::check_identity;
 use crate::routing::{moving, owner_of, should_reroute};
 use crate::rpc::{GroupRead, GroupResponse};
-use crate::{Read, ReadOk};
+use crate::{Read, ReadOk, RequestContext, Requesters};
 
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
@@ -38,8 +38,8 @@ type GroupReads = BTreeMap<(GroupId, u8), (Vec<Read>, Vec<usize>)>;
 impl Reader {
     /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
     /// deadline.
-    pub(crate) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
-        self.read_at_least(reads, reads.len(), deadline).await
+    pub(crate) async fn read_many(&self, reads: &[Read], context: RequestContext<'_>) -> Vec<Result<ReadOk>> {
+        self.read_at_least(reads, reads.len(), context).await
     }
 
     /// Like [`Self::read_many`] for the first `required` reads. The other reads are optional. Once the
@@ -49,13 +49,13 @@ impl Reader {
         &self,
         reads: &[Read],
         required: usize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Vec<Result<ReadOk>> {
         let mut found = Vec::new();
-        if let Some((group, namespace_epoch)) = self.only_group(reads) {
+        if let Some((group, namespace_epoch)) = self.only_group(reads, context.requesters) {
             found = self.read_at_once(group, namespace_epoch, reads, false);
             if found.is_empty() {
-                found = self.read_keys(group, reads, deadline).await;
+                found = self.read_keys(group, reads, context).await;
             } else {
                 tracing::debug!(target: trace::TARGET, group, node = self.router.id, "route");
                 if found.iter().flatten().any(is_compressed) {
@@ -67,13 +67,13 @@ impl Reader {
             return found;
         }
         // Boxing keeps the state of the retries out of the future of every read.
-        Box::pin(self.read_remaining(reads, found, required, deadline)).await
+        Box::pin(self.read_remaining(reads, found, required, context)).await
     }
 
     /// If the reads have one group and one consistency level, and so can be one request, returns that group
     /// and a namespace epoch in which their namespaces are valid. That epoch counts the changes of all
     /// namespaces, and `read_at_once` returns nothing unless the group is at the same one.
-    fn only_group(&self, reads: &[Read]) -> Option<(GroupId, u64)> {
+    fn only_group(&self, reads: &[Read], requesters: &Requesters) -> Option<(GroupId, u64)> {
         let (first, others) = reads.split_first()?;
         self.router.metadata.with(|metadata| {
             let group = metadata.group_of(first.key.slot());
@@ -82,7 +82,7 @@ impl Reader {
             };
             for same_namespace in reads.chunk_by(|one, other| one.key.namespace() == other.key.namespace()) {
                 if let Some(namespace) = client_namespace(same_namespace[0].key.namespace()) {
-                    check_identity(metadata, namespace).ok()?;
+                    check_identity(metadata, namespace, requesters).ok()?;
                 }
             }
             others.iter().all(is_alike).then_some((group?, metadata.namespace_epochs.latest()))
@@ -96,7 +96,7 @@ impl Reader {
         reads: &[Read],
         found: Vec<Result<ReadOk>>,
         required: usize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Vec<Result<ReadOk>> {
         let mut results: ReadResults = found.into_iter().map(Some).collect();
         results.resize_with(reads.len(), || None);
@@ -129,7 +129,7 @@ impl Reader {
             }
 
             let sorted = self.sort_reads(reads, &mut results);
-            let requests = sorted.iter().map(|((group, _), (own, _))| self.read_keys(*group, own, deadline));
+            let requests = sorted.iter().map(|((group, _), (own, _))| self.read_keys(*group, own, context));
             for ((_, indexes), found) in sorted.values().zip(join_all(requests).await) {
                 for (&index, result) in indexes.iter().zip(found) {
                     results[index] = Some(result);
@@ -181,19 +181,24 @@ impl Reader {
 
     /// Executes reads of one consistency level in one group. Returns the leading results; the other reads
     /// must be retried.
-    async fn read_keys(&self, group: GroupId, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    async fn read_keys(
+        &self,
+        group: GroupId,
+        reads: &[Read],
+        context: RequestContext<'_>,
+    ) -> Vec<Result<ReadOk>> {
         // If clients are being disconnected for using too much memory, wait until that memory is free
         // before building more replies.
         wait_for_evictions().await;
         let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
         let read = GroupRead::new(group, reads[0].consistency, query);
-        match &mut self.read_group(read, deadline).await {
+        match &mut self.read_group(read, context).await {
             Ok(response) => {
-                let mut found = take_results(group, reads, response, deadline);
+                let mut found = take_results(group, reads, response, context.deadline);
                 complete_strings(&mut found, reads).await;
                 found
             }
-            Err(error) if should_reroute(error, deadline) => Vec::new(),
+            Err(error) if should_reroute(error, context.deadline) => Vec::new(),
             // Only the first value of a response can be too large. A later one is left out instead.
             Err(error) if error.kind == ErrorKind::TooLarge => vec![Err(error.clone())],
             Err(error) => vec![Err(error.clone()); reads.len()],
@@ -246,12 +251,16 @@ impl Reader {
     /// Executes reads against this node's replicas, however stale. Returns `None` unless those replicas
     /// have all the keys and have applied the transactions that this node has prepared, and the values are
     /// small.
-    pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
+    pub(crate) async fn read_own_replicas(
+        &self,
+        reads: &[Read],
+        requesters: &Requesters,
+    ) -> Option<Vec<Result<ReadOk>>> {
         let mut found = Vec::with_capacity(reads.len());
         let mut bytes = 0;
         for read in reads.chunks(1) {
             let (group, namespace_epoch) =
-                self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
+                self.only_group(read, requesters).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
             let one = self.read_at_once(group, namespace_epoch, read, true).pop()?.ok()?;
             bytes += one.entry.as_ref().map_or(0, Entry::unshared_bytes);
             found.push(Ok(one));

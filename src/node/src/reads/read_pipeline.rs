@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::Reader;
 use super::read::too_many_bytes;
 use crate::limits::{ORDERED_READ_BATCHES_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
-use crate::{Read, ReadOk};
+use crate::{Read, ReadOk, RequestContext};
 
 impl Reader {
     /// Like [`Self::read_at_least`], and the reads appear to execute in order. They must not be `local`.
@@ -29,7 +29,7 @@ impl Reader {
         &self,
         reads: &[Read],
         required: usize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Vec<Result<ReadOk>> {
         let mut results = Vec::new();
         let mut bytes = 0;
@@ -56,7 +56,7 @@ impl Reader {
             let has_one_group =
                 self.router.metadata.with(|metadata| metadata.groups.len() == 1) == Some(true);
             let starts = if has_one_group { Vec::new() } else { self.starts_of(next) };
-            let mut found = self.read_at_least(next, required, deadline).await;
+            let mut found = self.read_at_least(next, required, context).await;
             self.revisions.learn(&found);
             let is_cut = found.len() < next.len();
 

@@ -7,23 +7,26 @@ use quorate_config::read_consistency::Consistency;
 use quorate_primitives::limits::REPLY_BYTES_MAX;
 use quorate_primitives::mutant;
 use quorate_state::command::{Command, Get, Reply, Txn};
-use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::requests::Requests;
 use crate::txn::{CommitOptions, Work};
-use crate::{Read, ReadOk, WriteOk};
+use crate::{Read, ReadOk, RequestContext, WriteOk};
 
 impl Requests {
     /// Reads keys as of a single point in time. This guarantee does not apply if any of the reads is
     /// `local`, or fails.
-    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub(crate) async fn read_consistent(
+        &self,
+        reads: &[Read],
+        context: RequestContext<'_>,
+    ) -> Vec<Result<ReadOk>> {
         if reads.iter().any(|read| read.consistency == Consistency::Local) {
-            return self.reader.read_many(reads, deadline).await;
+            return self.reader.read_many(reads, context).await;
         }
-        match self.read_snapshot(reads, deadline).await {
+        match self.read_snapshot(reads, context).await {
             Some(results) => results,
-            None => Box::pin(self.read_by_transaction(reads, deadline)).await,
+            None => Box::pin(self.read_by_transaction(reads, context)).await,
         }
     }
 
@@ -31,13 +34,13 @@ impl Requests {
     pub(super) async fn read_snapshot(
         &self,
         reads: &[Read],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Option<Vec<Result<ReadOk>>> {
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
             // What this node knows of the keys before the read often proves that the results belong to one
             // point in time (`is_snapshot`). Otherwise a second query checks that no key has changed.
             let starts = self.reader.starts_of(reads);
-            let results = self.reader.read_many(reads, deadline).await;
+            let results = self.reader.read_many(reads, context).await;
             self.reader.revisions.learn(&results);
             let found: Vec<&ReadOk> = results.iter().flatten().collect();
             let all_succeeded = found.len() == reads.len();
@@ -50,7 +53,7 @@ impl Requests {
             let keys = reads.iter().map(|read| &read.key);
             let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
             // Boxing keeps the state of the rarer cases out of the future of every read.
-            if Box::pin(self.reader.are_unchanged(&found, deadline)).await.unwrap_or(false) {
+            if Box::pin(self.reader.are_unchanged(&found, context)).await.unwrap_or(false) {
                 return Some(results);
             }
 
@@ -63,13 +66,17 @@ impl Requests {
     }
 
     /// Reads heavily contended keys in a transaction, which locks them briefly.
-    pub async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub async fn read_by_transaction(
+        &self,
+        reads: &[Read],
+        context: RequestContext<'_>,
+    ) -> Vec<Result<ReadOk>> {
         let commands = reads
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
             .collect();
         let txn = Txn::new(Vec::new(), commands);
-        let result = self.coordinator.commit(Work::Txn(&txn), CommitOptions::default(), deadline).await;
+        let result = self.coordinator.commit(Work::Txn(&txn), CommitOptions::default(), context).await;
         let (group, time_ms, replies) = match result {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies), .. }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),

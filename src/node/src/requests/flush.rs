@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::errors::partly_applied;
 use crate::reads::keyspace::QueryRange;
 use crate::routing::should_reroute;
-use crate::{Requests, Scope};
+use crate::{RequestContext, Requests, Scope};
 
 /// Builds the command that clears a set of slots in one group.
 type Clear<'a> = &'a (dyn Fn(SlotSet) -> Command + Sync);
@@ -30,14 +30,14 @@ impl Requests {
         &self,
         namespace: Option<NamespaceId>,
         scope: Scope,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
         let command = |slots| Command::FlushExceptLocks(FlushExceptLocks(Flush { namespace, slots }));
-        self.clear(&command, scope, deadline).await
+        self.clear(&command, scope, context).await
     }
 
     /// Applies invalidations. The cost does not depend on the number of keys affected.
-    pub(crate) async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
+    pub(crate) async fn invalidate(&self, all: Vec<Invalidation>, context: RequestContext<'_>) -> Result<()> {
         let scope = match &all[..] {
             // All keys with a prefix that contains a hash tag are in one slot.
             [Invalidation::Prefix(_, prefix)] => slot_of_prefix(prefix).map_or(Scope::All, Scope::Slot),
@@ -46,12 +46,12 @@ impl Requests {
         let all: Vec<_> = all.into_iter().map(Invalidation::sparing_locks).collect();
 
         let command = |slots| Command::Invalidate(Invalidate { slots, invalidations: all.clone() });
-        self.clear(&command, scope, deadline).await
+        self.clear(&command, scope, context).await
     }
 
-    async fn clear(&self, command: Clear<'_>, scope: Scope, deadline: Instant) -> Result<()> {
+    async fn clear(&self, command: Clear<'_>, scope: Scope, context: RequestContext<'_>) -> Result<()> {
         let mut left = SlotSet::all();
-        let result = self.clear_remaining(command, scope, &mut left, deadline).await;
+        let result = self.clear_remaining(command, scope, &mut left, context).await;
         result.map_err(|error| clear_error(error, &left))
     }
 
@@ -62,7 +62,7 @@ impl Requests {
         command: Clear<'_>,
         scope: Scope,
         left: &mut SlotSet,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
         loop {
             let parts = self.reader.plan_query(QueryRange::all(scope));
@@ -72,7 +72,7 @@ impl Requests {
                 (group, slots.intersection(left))
             });
             let parts = parts.filter(|(_, slots)| !slots.is_empty());
-            let cleared = parts.map(|(group, slots)| self.clear_slots(command, group, slots, deadline));
+            let cleared = parts.map(|(group, slots)| self.clear_slots(command, group, slots, context));
 
             // A group that no longer owns its slots. They are planned again with a newer slot table.
             let mut moves = None;
@@ -83,7 +83,7 @@ impl Requests {
                 }
             }
             let Some(group) = moves else { return Ok(()) };
-            self.router.await_move(group, deadline).await?;
+            self.router.await_move(group, context.deadline).await?;
         }
     }
 
@@ -94,12 +94,12 @@ impl Requests {
         command: Clear<'_>,
         group: GroupId,
         slots: SlotSet,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<(GroupId, Option<SlotSet>)> {
         loop {
             let batch = Batch::new(&[command(slots.clone())]);
-            let written = match self.writer.write_group(group, batch, deadline).await {
-                Err(error) if should_reroute(&error, deadline) => return Ok((group, None)),
+            let written = match self.writer.write_group(group, batch, context).await {
+                Err(error) if should_reroute(&error, context.deadline) => return Ok((group, None)),
                 written => written?,
             };
             let kind = match written.replies.first() {
@@ -107,7 +107,7 @@ impl Requests {
                 // The prepare of a cross-group transaction, which locks keys, was ahead of this command in
                 // the log. The leader now knows those locks, so the next attempt waits there until they are
                 // released.
-                Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => continue,
+                Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < context.deadline => continue,
                 Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,
                 _ => return Ok((group, Some(slots))),

@@ -6,9 +6,9 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_state::command::{Command, SetNamespaces};
-use tokio::time::Instant;
 
 use super::Requests;
+use crate::RequestContext;
 use crate::metadata::ClusterMetadata;
 
 impl Requests {
@@ -21,11 +21,11 @@ impl Requests {
         &self,
         metadata: &ClusterMetadata,
         groups: &[GroupId],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<()> {
         let batch =
             Batch::new(&[Command::SetNamespaces(SetNamespaces(Box::new(metadata.namespace_table())))]);
-        let writes = groups.iter().map(|&group| self.writer.write_entry(group, batch.clone(), deadline));
+        let writes = groups.iter().map(|&group| self.writer.write_entry(group, batch.clone(), context));
         let mut lacking = Vec::new();
         let mut first_error = None;
         for (&group, written) in groups.iter().zip(join_all(writes).await) {

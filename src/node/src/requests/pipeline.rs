@@ -32,11 +32,10 @@ use crate::deadline::Deadline;
 use crate::errors::missing_reply;
 use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::routing::namespace_identity::uses_names;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
 use crate::txn::{CommitOptions, Moves, Work};
-use crate::{Acknowledge, Completed, Few, Order, Stop, WriteOk};
+use crate::{Acknowledge, Completed, Few, Order, RequestContext, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
 #[derive(Debug, Default)]
@@ -71,7 +70,7 @@ impl Requests {
         writes: &[Command],
         order: Order,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Completed<WriteOk> {
         let reply_bytes = AtomicUsize::new(0);
         let is_unordered = order == Order::PerGroup || self.may_reorder(writes);
@@ -95,14 +94,14 @@ impl Requests {
         let mut results = if let Some(by_group) = by_group {
             let pipelines = by_group.iter().map(|indexes| {
                 let own: Vec<Command> = indexes.iter().map(|&index| writes[index].clone()).collect();
-                async move { self.write_in_order(&own, limit, acknowledge, deadline).await }
+                async move { self.write_in_order(&own, limit, acknowledge, context).await }
             });
             let results = join_all(pipelines).await.into_iter().flatten();
             let mut results: Vec<_> = by_group.into_iter().flatten().zip(results).collect();
             results.sort_by_key(|(index, _)| *index);
             results.into_iter().map(|(_, result)| result).collect()
         } else {
-            self.write_in_order(writes, limit, acknowledge, deadline).await
+            self.write_in_order(writes, limit, acknowledge, context).await
         };
 
         let mut stop = (results.len() < writes.len()).then_some(Stop::Limit);
@@ -122,11 +121,11 @@ impl Requests {
         &self,
         command: &Command,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         // Every limit lets the first command run to its end, so there is a result.
         let writes = slice::from_ref(command);
-        self.write_in_order(writes, ReplyLimit::Stop, acknowledge, deadline).await.swap_remove(0)
+        self.write_in_order(writes, ReplyLimit::Stop, acknowledge, context).await.swap_remove(0)
     }
 
     /// Executes one segment after the other.
@@ -135,11 +134,11 @@ impl Requests {
         writes: &[Command],
         limit: ReplyLimit<'_>,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Vec<Result<WriteOk>> {
         let started_at = Instant::now();
         let mut segment_started_at = started_at;
-        let mut deadline = Deadline::new(deadline, self.router.request_timeout());
+        let mut deadline = Deadline::new(context.deadline, self.router.request_timeout());
         let mut results: Vec<Option<Result<WriteOk>>> = writes.iter().map(|_| None).collect();
 
         // The index of the first command without a result.
@@ -157,24 +156,17 @@ impl Requests {
             let segment = self.router.with_metadata(|metadata| next_segment(metadata, writes, pending));
             let end = segment.as_ref().ok().and_then(|segment| segment.indexes.last()).unwrap_or(&first) + 1;
 
+            let context = context.until(deadline.at());
             let mut smaller = None;
             match segment {
                 Err(error) => results[first] = Some(Err(error)),
                 Ok(Segment { indexes, groups, .. }) if groups.len() == 1 => {
-                    self.write_to_group(
-                        groups[0],
-                        &indexes,
-                        writes,
-                        &mut results,
-                        acknowledge,
-                        deadline.at(),
-                    )
-                    .await;
+                    self.write_to_group(groups[0], &indexes, writes, &mut results, acknowledge, context)
+                        .await;
                 }
                 // Boxing keeps the state of transactions out of the future of a write to one group.
                 Ok(segment) => {
-                    smaller =
-                        self.write_to_groups(segment, writes, &mut results, deadline.at()).boxed().await;
+                    smaller = self.write_to_groups(segment, writes, &mut results, context).boxed().await;
                 }
             }
 
@@ -259,11 +251,11 @@ impl Requests {
         Segment { indexes, groups, .. }: Segment,
         writes: &[Command],
         results: &mut WriteResults,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Option<usize> {
-        let alone = || self.coordinator.write_cross_group(&writes[indexes[0]], deadline);
+        let alone = || self.coordinator.write_cross_group(&writes[indexes[0]], context);
         let result = if let (Command::MoveElement(moved), []) = (&writes[indexes[0]], &groups[..]) {
-            match self.coordinator.move_elements(Moves { moved, count: indexes.len() }, deadline).await {
+            match self.coordinator.move_elements(Moves { moved, count: indexes.len() }, context).await {
                 Ok(WriteOk { reply: Reply::Rejected(Rejection::OverBudget), .. })
                     if let Some(smaller) = retry_size(indexes.len(), BatchFault::OverBudget) =>
                 {
@@ -290,8 +282,8 @@ impl Requests {
             // Another task sends a shared commit round, and that task cannot check whether the namespace
             // names that this request has resolved are still valid. A request that uses names therefore gets
             // its own transaction.
-            let work = if uses_names() { Work::Txn(&txn) } else { Work::Shared(&txn) };
-            match self.coordinator.commit(work, CommitOptions::default(), deadline).await {
+            let work = if context.requesters.names.is_some() { Work::Txn(&txn) } else { Work::Shared(&txn) };
+            match self.coordinator.commit(work, CommitOptions::default(), context).await {
                 Ok(written @ WriteOk { reply: Reply::Many(_), .. }) => {
                     distribute(written, &indexes, writes, results);
                     return None;
@@ -311,7 +303,7 @@ impl Requests {
 
         match result {
             Ok(written) => results[indexes[0]] = Some(Ok(written)),
-            Err(error) if should_reroute(&error, deadline) => self.router.await_table().await,
+            Err(error) if should_reroute(&error, context.deadline) => self.router.await_table().await,
             Err(error) => fail(&indexes, &error, results),
         }
         None

@@ -15,12 +15,12 @@ use quorate_state::command::{
 };
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use super::Requests;
 use crate::errors::nothing_written;
 use crate::limits::READ_ATTEMPT_MAX;
-use crate::{RangeReader, Read, ReadOk, WriteOk};
+use crate::{RangeReader, Read, ReadOk, RequestContext, WriteOk};
 
 /// Returns whether the commands are transactions without writes, apart from reads between them.
 #[inline]
@@ -105,20 +105,21 @@ impl Requests {
     pub(crate) fn execute_read_only<'a>(
         &'a self,
         commands: &'a [Command],
-        deadline: Instant,
+        context: RequestContext<'a>,
     ) -> BoxFuture<'a, Option<Vec<Result<WriteOk>>>> {
         Box::pin(async move {
             let txns: Vec<_> = commands.iter().map(ReadOnlyTxn::of).collect::<Option<_>>()?;
 
             // Reads that never wait do not notice the deadline. Those that wait get the time to report why.
-            let found = timeout_at(deadline + READ_ATTEMPT_MAX, self.read_keys_of(&txns, deadline)).await;
+            let found =
+                timeout_at(context.deadline + READ_ATTEMPT_MAX, self.read_keys_of(&txns, context)).await;
             let results = match found.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(found) => {
                     let mut found = found?.into_iter();
                     let mut results = Vec::with_capacity(txns.len());
                     for txn in &txns {
                         let own = found.by_ref().take(txn.read_count()).collect();
-                        results.push(self.evaluate(txn, own, deadline).await.map_err(nothing_written));
+                        results.push(self.evaluate(txn, own, context).await.map_err(nothing_written));
                     }
                     results
                 }
@@ -133,9 +134,13 @@ impl Requests {
     }
 
     /// Returns the complete results of all reads, or `None` if the transactions must go through the log.
-    async fn read_keys_of(&self, txns: &[ReadOnlyTxn<'_>], deadline: Instant) -> Result<Option<Vec<ReadOk>>> {
+    async fn read_keys_of(
+        &self,
+        txns: &[ReadOnlyTxn<'_>],
+        context: RequestContext<'_>,
+    ) -> Result<Option<Vec<ReadOk>>> {
         let reads: Vec<Read> = txns.iter().flat_map(ReadOnlyTxn::reads).collect();
-        let Some(results) = self.read_snapshot(&reads, deadline).await else { return Ok(None) };
+        let Some(results) = self.read_snapshot(&reads, context).await else { return Ok(None) };
 
         // The entry of a range that another node keeps is set aside until its elements have arrived.
         let remote: Vec<(usize, RangeReader)> = (results.iter().enumerate())
@@ -168,7 +173,7 @@ impl Requests {
         &self,
         txn: &ReadOnlyTxn<'_>,
         found: Vec<ReadOk>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         // Each group has its own clock. As in a commit, all times are converted to that of the last group.
         let last = found.iter().map(|found| (found.group, found.time_ms)).max();
@@ -182,7 +187,7 @@ impl Requests {
             return result(Reply::Rejected(rejection));
         }
 
-        let mismatch = self.find_mismatch(txn.conditions, rest, deadline).await?;
+        let mismatch = self.find_mismatch(txn.conditions, rest, context).await?;
         let succeeded = mismatch.is_none();
         let then_at = lock.len() + txn.conditions.len();
         let (skipped, count) = if succeeded {
@@ -207,7 +212,7 @@ impl Requests {
         &self,
         conditions: &[(Key, Condition)],
         found: &[ReadOk],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Option<Rejection>> {
         let mut unproven = Vec::new();
         for ((key, condition), found) in conditions.iter().zip(found) {
@@ -227,7 +232,7 @@ impl Requests {
         // A snapshot does not show whether an absent key has existed in between, so its group is queried.
         // Such a condition never becomes true again. If it holds now, it held in the snapshot, and
         // otherwise the transaction is rejected as of now.
-        let is_met = unproven.is_empty() || self.reader.are_unchanged(&unproven, deadline).await?;
+        let is_met = unproven.is_empty() || self.reader.are_unchanged(&unproven, context).await?;
         Ok((!is_met).then_some(Rejection::VersionMismatch { current: None }))
     }
 }

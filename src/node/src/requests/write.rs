@@ -17,7 +17,7 @@ use super::Requests;
 use crate::errors::contention_timeout;
 use crate::metadata::ClusterMetadata;
 use crate::routing::{common_group, moving, should_reroute};
-use crate::{Acknowledge, WriteOk};
+use crate::{Acknowledge, RequestContext, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.
 pub(super) type WriteResults = [Option<Result<WriteOk>>];
@@ -31,7 +31,7 @@ impl Requests {
         &self,
         command: &Command,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         let writes = slice::from_ref(command);
 
@@ -41,15 +41,15 @@ impl Requests {
             let group = match self.router.with_metadata(|metadata| group_of_command(metadata, command)) {
                 Ok(Some(group)) => group,
                 // Boxing keeps the state of transactions out of the future of a write to one group.
-                Ok(None) => break Box::pin(self.write_across_groups(command, acknowledge, deadline)).await,
+                Ok(None) => break Box::pin(self.write_across_groups(command, acknowledge, context)).await,
                 Err(error) => break Err(error),
             };
 
             let batch = self.encode_batch(writes, &[0], acknowledge);
-            let response = self.writer.write_group(group, batch, deadline).await;
+            let response = self.writer.write_group(group, batch, context).await;
 
-            let has_moved = is_misrouted(&response, deadline);
-            let result = final_result(group, response, deadline);
+            let has_moved = is_misrouted(&response, context.deadline);
+            let result = final_result(group, response, context.deadline);
             if has_moved {
                 Box::pin(self.router.await_table()).await;
             }
@@ -71,13 +71,13 @@ impl Requests {
         writes: &[Command],
         results: &mut WriteResults,
         acknowledge: Acknowledge,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) {
         let batch = self.encode_batch(writes, indexes, acknowledge);
-        let response = self.writer.write_group(group, batch, deadline).await;
+        let response = self.writer.write_group(group, batch, context).await;
 
-        let has_moved = is_misrouted(&response, deadline);
-        settle(group, indexes, response, results, deadline);
+        let has_moved = is_misrouted(&response, context.deadline);
+        settle(group, indexes, response, results, context.deadline);
 
         if has_moved {
             Box::pin(self.router.await_table()).await;

@@ -17,6 +17,8 @@ use crate::metadata::META_GROUP;
 pub(super) struct Interruptions {
     /// Increases at the end of each interruption, and from time to time during an outage.
     count: AtomicU64,
+    /// How often the node has returned.
+    returns: AtomicU64,
     /// The transport's count of absences when the node last returned.
     absences: AtomicU16,
     was_cut_off: AtomicBool,
@@ -39,6 +41,17 @@ impl Router {
             || self.interruptions.absences.load(Ordering::Acquire) != self.storage.transport.absences()
     }
 
+    /// Returns the *away epoch*, which increases when the node goes away, and again when it returns.
+    pub(super) fn away_epoch(&self) -> u64 {
+        self.return_epoch() + u64::from(self.is_away())
+    }
+
+    /// Returns the away epoch of the node's last return. Unlike [`Self::is_away`], this reads no clock.
+    #[inline]
+    pub(super) fn return_epoch(&self) -> u64 {
+        2 * self.interruptions.returns.load(Ordering::Acquire)
+    }
+
     /// Returns whether half of the meta group's voters are suspected or down. The node is then away.
     pub fn check_cut_off(&self) -> bool {
         let Some(meta) = self.storage.replicas.get(META_GROUP) else { return false };
@@ -52,8 +65,9 @@ impl Router {
 
     /// Records that the node has acted on metadata that is newer than its first `absences`.
     pub fn record_return(&self, absences: u16) {
-        // The count rises first, so that no client finds the node back and the count unchanged.
+        // The counts rise first, so that no client finds the node back and a count unchanged.
         self.record_interruption();
+        self.interruptions.returns.fetch_add(1, Ordering::AcqRel);
         self.interruptions.absences.store(absences, Ordering::Release);
         self.interruptions.was_cut_off.store(false, Ordering::Release);
     }

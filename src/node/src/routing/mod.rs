@@ -10,6 +10,7 @@ mod leader_change;
 pub(crate) mod namespace_identity;
 mod outages;
 mod presence;
+mod request_context;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,8 @@ use self::interruptions::Interruptions;
 use self::leader_cache::LeaderCache;
 pub use self::outages::Outage;
 use self::outages::Outages;
-pub use self::presence::{Presence, Requesters};
+pub use self::presence::{Ending, Presence};
+pub use self::request_context::{RequestContext, Requesters};
 use crate::deadline::left;
 use crate::errors::no_key;
 use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, ROUTE_PAUSE};

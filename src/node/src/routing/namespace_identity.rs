@@ -7,72 +7,57 @@
 //! the request is sent again.
 //!
 //! This node's metadata may then be newer than the metadata in which the request's names were resolved.
-//! `with_names` keeps the older version in a task-local, and `check_identity` compares the two before each
-//! read or write.
+//! [`Names`] keeps the older version, and `check_identity` compares the two before each read or write.
 
-use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::FutureExt as _;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{NUMBERED_NAMESPACES, NamespaceId};
 use tokio::time::{Instant, sleep};
 
-use super::{Router, wait_deadline};
+use super::{Requesters, Router, wait_deadline};
 use crate::errors::unknown_namespace;
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, ROUTE_PAUSE};
 use crate::metadata::ClusterMetadata;
 
 /// The metadata in which one attempt of a request resolves its names.
-#[derive(Clone, Default)]
-struct Names {
-    metadata: Option<Arc<ClusterMetadata>>,
+#[derive(Debug)]
+pub(crate) struct Names {
+    pub(crate) metadata: Option<Arc<ClusterMetadata>>,
     /// Set once the attempt has used a namespace that was deleted since. All its later reads and writes
     /// then fail too, so that they cannot overtake the failed operation, which will be repeated.
-    are_outdated: Cell<bool>,
+    pub(crate) are_outdated: AtomicBool,
 }
 
-tokio::task_local! {
-    static NAMES: Names;
+impl Names {
+    /// Returns the namespace epoch in which the names are resolved.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.metadata.as_ref().map_or(0, |metadata| metadata.namespace_epochs.latest())
+    }
 }
 
-/// Runs `work`, which resolves names in `metadata`. Also returns whether one of them was outdated.
-pub(crate) fn with_names<F: Future>(
-    metadata: Option<Arc<ClusterMetadata>>,
-    work: F,
-) -> impl Future<Output = (F::Output, bool)> {
-    let names = Names { metadata, are_outdated: Cell::new(false) };
-    let report = |output| (output, NAMES.with(|names| names.are_outdated.get()));
-    NAMES.scope(names, work.map(report))
-}
-
-/// Gives `work` the names of the current request, so that another task can complete it.
-pub(crate) fn with_current_names<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    NAMES.scope(NAMES.try_with(Names::clone).unwrap_or_default(), work)
-}
-
-/// Returns whether the current request refers to namespaces by name. Its reads and writes must then be sent
-/// by its own task, because the check of the names uses a task-local.
-pub(crate) fn uses_names() -> bool {
-    NAMES.try_with(|_| ()).is_ok()
-}
-
-/// Checks a namespace of the current request against the newest metadata. Returns the epoch of its last
-/// deletion, or 0 if it was never deleted.
+/// Checks a namespace of a request against the newest metadata. Returns the epoch of its last deletion, or 0
+/// if it was never deleted.
 #[inline]
-pub(crate) fn check_identity(metadata: &ClusterMetadata, namespace: NamespaceId) -> Result<u64> {
+pub(crate) fn check_identity(
+    metadata: &ClusterMetadata,
+    namespace: NamespaceId,
+    requesters: &Requesters,
+) -> Result<u64> {
     let deleted_at = metadata.namespace_epochs.deleted_at(namespace);
-    let are_outdated = NAMES.try_with(|names| {
-        if names.metadata.as_ref().is_some_and(|resolved| resolved.namespace_epochs.latest() < deleted_at) {
-            names.are_outdated.set(true);
+    let are_outdated = requesters.names.as_ref().is_some_and(|names| {
+        if names.metadata.is_some() && names.epoch() < deleted_at {
+            names.are_outdated.store(true, Relaxed);
         }
-        names.are_outdated.get()
+        names.are_outdated.load(Relaxed)
     });
 
     // The ids below `NUMBERED_NAMESPACES` are the numbered Redis databases, which exist again as soon as
     // they are used. A namespace with a higher id stays deleted.
-    if are_outdated == Ok(true) || deleted_at > 0 && namespace >= NUMBERED_NAMESPACES {
+    if are_outdated || deleted_at > 0 && namespace >= NUMBERED_NAMESPACES {
         return Err(deleted(namespace));
     }
     Ok(deleted_at)
@@ -85,11 +70,13 @@ fn deleted(namespace: NamespaceId) -> Error {
 }
 
 impl Router {
-    /// Resolves a name or a database number for the current request.
-    pub(crate) fn namespace(&self, name: &str) -> Result<NamespaceId> {
+    /// Resolves a name or a database number, in the metadata of a request's names if it has any.
+    pub(crate) fn namespace(&self, name: &str, requesters: &Requesters) -> Result<NamespaceId> {
         let look_up = |metadata: &ClusterMetadata| metadata.namespace(name);
-        let found = NAMES.try_with(|names| names.metadata.as_deref().map(look_up));
-        match found.unwrap_or_else(|_| self.metadata.with(look_up)) {
+        let names = requesters.names.as_ref();
+        match names
+            .map_or_else(|| self.metadata.with(look_up), |names| names.metadata.as_deref().map(look_up))
+        {
             Some(Some(id)) => Ok(id),
             Some(None) => Err(unknown_namespace(name)),
             None => Err(self.no_metadata()),

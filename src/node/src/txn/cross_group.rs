@@ -23,7 +23,6 @@ use quorate_state::command::{
     Reply, ReplyShape, Requirements, StoreResult, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
-use tokio::time::Instant;
 
 use super::idempotent::IdempotentTxn;
 use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
@@ -31,7 +30,7 @@ use super::{CommitOptions, Coordinator, Moves, Work, not_applied};
 use crate::deadline::Deadline;
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_PASSES_MAX};
 use crate::reads::fetch::Fetched;
-use crate::{Read, ReadOk, WriteOk};
+use crate::{Read, ReadOk, RequestContext, WriteOk};
 
 impl Coordinator {
     /// Executes a command in a transaction of its own. After a `moving` error, which means that a key's
@@ -40,13 +39,14 @@ impl Coordinator {
     pub(crate) fn write_cross_group<'a>(
         &'a self,
         command: &'a Command,
-        deadline: Instant,
+        context: RequestContext<'a>,
     ) -> BoxFuture<'a, Result<WriteOk>> {
         Box::pin(async move {
-            let optimistic = OptimisticTxn::new(self, Deadline::new(deadline, self.router.request_timeout()));
+            let deadline = Deadline::new(context.deadline, self.router.request_timeout());
+            let optimistic = OptimisticTxn::new(self, deadline, context.requesters);
             match command {
                 Command::Txn(txn) if self.is_divisible(txn) => {
-                    self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await
+                    self.commit(Work::Txn(txn), CommitOptions::default(), context).await
                 }
                 _ => {
                     let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
@@ -61,10 +61,10 @@ impl Coordinator {
     pub(crate) fn move_elements<'a>(
         &'a self,
         moves: Moves<'a>,
-        deadline: Instant,
+        context: RequestContext<'a>,
     ) -> BoxFuture<'a, Result<WriteOk>> {
-        let deadline = Deadline::new(deadline, self.router.request_timeout());
-        Box::pin(OptimisticTxn::new(self, deadline).run(moves))
+        let deadline = Deadline::new(context.deadline, self.router.request_timeout());
+        Box::pin(OptimisticTxn::new(self, deadline, context.requesters).run(moves))
     }
 
     /// Returns whether each command of a transaction has its keys in one group.
@@ -111,7 +111,7 @@ impl Coordinator {
         let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = self
             .reader
-            .read_many(&reads, optimistic.deadline.at())
+            .read_many(&reads, optimistic.context())
             .await
             .into_iter()
             .collect::<Result<Vec<ReadOk>>>();
@@ -187,7 +187,7 @@ impl OptimisticWork for DependentWrite<'_> {
 
         if let Some((_, request)) = keyed
             && let Some(stored) =
-                coordinator.reader.read_records(&[request], optimistic.deadline.at()).await.swap_remove(0)?
+                coordinator.reader.read_records(&[request], optimistic.context()).await.swap_remove(0)?
         {
             return Ok(Attempted::Done(stored));
         }
@@ -324,7 +324,7 @@ async fn confirm_failure(
     // whereas a commit with latches would count them as a conflict, in every attempt.
     let read = |(key, _): &(Key, _)| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let reads: Vec<Read> = watched.iter().map(read).collect();
-    for found in optimistic.coordinator.reader.read_many(&reads, optimistic.deadline.at()).await {
+    for found in optimistic.coordinator.reader.read_many(&reads, optimistic.context()).await {
         found.map_err(not_applied)?;
     }
 

@@ -15,13 +15,12 @@ use quorate_primitives::key::Key;
 use quorate_runtime::random;
 use quorate_state::command::{Command, Get, Prepare, Reply, Txn, TxnId};
 use quorate_state::map::ValuePart;
-use tokio::time::Instant;
 
 use super::Coordinator;
 use super::active::ActiveTxn;
 use super::resolver::Resolver;
 use crate::writes::DecidedTxn;
-use crate::{Consistency, Latches, ReadOk};
+use crate::{Consistency, Latches, ReadOk, RequestContext};
 
 /// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when
 /// it is dropped.
@@ -61,7 +60,7 @@ impl Coordinator {
         &self,
         keys: &[Key],
         latches: &Latches,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<(ExpiryLock, Vec<(Key, ReadOk)>)> {
         let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
         for key in keys {
@@ -81,7 +80,7 @@ impl Coordinator {
             let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
             let txn = Txn::new(Vec::new(), keys.iter().map(get).collect());
             let lock = Batch::new(&[Command::Prepare(Prepare::lock(id, txn))]).with_latch(Some(latches.id));
-            let Ok(mut prepared) = self.writer.write_group(group, lock, deadline).await else { continue };
+            let Ok(mut prepared) = self.writer.write_group(group, lock, context).await else { continue };
             let Some(Reply::Many(replies)) = prepared.replies.pop() else { continue };
 
             for (key, reply) in keys.into_iter().zip(replies) {

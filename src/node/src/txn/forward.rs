@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::Coordinator;
 use super::delegation::DelegatedProposal;
 use super::shares::{AttemptResult, Failure, GroupShare, Shares, total_bytes};
+use crate::RequestContext;
 use crate::deadline::{deadline_in, left, millis_until};
 use crate::limits::{ROUND_FORWARDS_MAX, ROUTE_PAUSE};
 use crate::metadata::META_GROUP;
@@ -52,19 +53,20 @@ impl Coordinator {
         &self,
         shares: &Arc<Shares>,
         failures: u32,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> AttemptResult {
         if failures > 0 {
             // Pause before a retry, so that this node and the node that runs the rounds can learn of the
             // same failure or recovery.
-            sleep_until(wait_deadline(deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
+            sleep_until(wait_deadline(context.deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
         }
 
         // All nodes fill one queue. A request is charged its size times the number of nodes, so that each
         // node can take only an equal part of it.
         let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
         let charge = (total_bytes(shares) * nodes).min(self.queue_bytes_max);
-        let Ok(_charged) = timeout_at(deadline, self.queue_budget.acquire_many(charge as u32)).await else {
+        let Ok(_charged) = timeout_at(context.deadline, self.queue_budget.acquire_many(charge as u32)).await
+        else {
             let detail = format!(
                 "this node's cross-group writes filled its {} bytes of their queue until the deadline; try again",
                 self.queue_bytes_max / nodes
@@ -73,15 +75,15 @@ impl Coordinator {
         };
 
         // The node that runs the rounds cannot check the client of a forwarded request.
-        if shares.keys().any(|&group| self.router.doubts_requesters(group)) {
-            Box::pin(self.router.confirm_requesters(deadline)).await?;
+        for &group in shares.keys() {
+            self.router.confirm_for(group, context).await?;
         }
 
         let node = self.round_node();
         if node == self.router.id || failures >= ROUND_FORWARDS_MAX {
-            self.queue.join(shares.clone(), deadline).await
+            self.queue.join(shares.clone(), context).await
         } else {
-            self.forward(node, shares, deadline).await
+            self.forward(node, shares, context.deadline).await
         }
     }
 
@@ -128,7 +130,7 @@ impl Coordinator {
         let (shares, deadline) = wire::decode(body, read_request)?;
         let this = self.clone();
         task::spawn(async move {
-            let result = this.queue.join(Arc::new(shares), deadline).await;
+            let result = this.queue.join(Arc::new(shares), RequestContext::internal(deadline)).await;
             responder.send(wire::encode(|out| put_response(out, &result)));
         });
         Ok(())

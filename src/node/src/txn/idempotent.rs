@@ -11,13 +11,12 @@ use std::collections::BTreeMap;
 use quorate_primitives::GroupId;
 use quorate_primitives::time::GroupTime;
 use quorate_state::command::{Command, Rejection, Replies, Reply, StoreResult, Txn, TxnId};
-use tokio::time::Instant;
 
 use super::Coordinator;
 use super::prepares::{Locking, Prepares};
 use super::shares::{Failure, GroupShare, Shares, merge_replies};
-use crate::WriteOk;
 use crate::errors::missing_reply;
+use crate::{RequestContext, WriteOk};
 
 /// A transaction, and the record that commits with it.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +39,7 @@ impl Coordinator {
         id: TxnId,
         work: IdempotentTxn<'_>,
         locking: Locking,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk, Failure> {
         let record_group = self.router.group_of(work.store.request.record_key.slot())?;
 
@@ -53,11 +52,11 @@ impl Coordinator {
 
         let mut responses = if shares.len() == 1 {
             let share = last_share(&BTreeMap::new());
-            let written = self.commit_in_group(record_group, &share, locking.latch, deadline).await?;
+            let written = self.commit_in_group(record_group, &share, locking.latch, context).await?;
             let Reply::Many(replies) = written.reply else { return Ok(written) };
             BTreeMap::from([(record_group, Replies { time_ms: written.time_ms, replies })])
         } else {
-            let prepares = Prepares::begin(self, id, &shares, locking, deadline).await?;
+            let prepares = Prepares::begin(self, id, &shares, locking, context).await?;
             prepares.commit_with_last(&shares, record_group, last_share).await?
         };
 

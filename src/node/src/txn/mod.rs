@@ -16,6 +16,7 @@
 //! resolve the transaction themselves (`resolver.rs`).
 
 pub mod active;
+pub mod caller_queue;
 mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
@@ -61,7 +62,7 @@ use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
 use crate::writes::Writer;
-use crate::{Acknowledge, WriteOk};
+use crate::{Acknowledge, RequestContext, WriteOk};
 
 /// The kinds of work that the coordinator commits.
 #[derive(Debug, Clone, Copy)]
@@ -143,7 +144,7 @@ impl Coordinator {
         &self,
         work: Work<'_>,
         options: CommitOptions,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk> {
         let CommitOptions { latch, delegation } = options;
         let mut forward_failures = 0;
@@ -152,10 +153,10 @@ impl Coordinator {
 
         loop {
             let attempt = match work {
-                Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
-                Work::Shared(txn) => self.try_shared(txn, forward_failures, deadline).await,
-                Work::Idempotent(txn) => Box::pin(self.try_idempotent(id, txn, locking, deadline)).await,
-                Work::Move(moves) => self.try_moves(id, moves, locking, deadline).await,
+                Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, context).await,
+                Work::Shared(txn) => self.try_shared(txn, forward_failures, context).await,
+                Work::Idempotent(txn) => Box::pin(self.try_idempotent(id, txn, locking, context)).await,
+                Work::Move(moves) => self.try_moves(id, moves, locking, context).await,
             };
             let failure = match attempt {
                 Ok(written) => return Ok(written),
@@ -183,7 +184,9 @@ impl Coordinator {
                 Failure::OverBudget(group) => return Ok(rejected(group, Rejection::OverBudget)),
                 Failure::Rejected(rejected) => return Ok(rejected),
                 Failure::Error(error) => return Err(error),
-                Failure::Conflict(_) if Instant::now() >= deadline => return Err(contention_timeout()),
+                Failure::Conflict(_) if Instant::now() >= context.deadline => {
+                    return Err(contention_timeout());
+                }
                 Failure::Conflict(group) if leaves_conflict_to_caller => {
                     return Ok(rejected(group, Rejection::Locked));
                 }
@@ -191,15 +194,17 @@ impl Coordinator {
                 Failure::Moving(group) if delegation.is_some() => {
                     return Ok(rejected(group, Rejection::NotOwner));
                 }
-                Failure::Moving(group) => self.router.await_move(group, deadline).await?,
+                Failure::Moving(group) => self.router.await_move(group, context.deadline).await?,
                 // The group was removed while the request waited for a round. The next attempt finds the new
                 // owners of its slots.
                 Failure::Leaderless(group, _)
                     if matches!(work, Work::Shared(_)) && self.router.is_removed(group) =>
                 {
-                    self.router.await_move(group, deadline).await?
+                    self.router.await_move(group, context.deadline).await?
                 }
-                Failure::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
+                Failure::Leaderless(group, error) => {
+                    self.await_leader(group, error, context.deadline).await?
+                }
             }
 
             mutant!(ReuseTxnId => continue);
@@ -214,7 +219,7 @@ impl Coordinator {
         txn: &Txn,
         delegation: Option<&Delegation>,
         locking: Locking,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk, Failure> {
         let mut shares = self.shares(txn)?;
         if let Some(Delegation { group, results }) = delegation {
@@ -224,20 +229,25 @@ impl Coordinator {
         }
         let (&group, share) = shares.last_key_value().ok_or_else(no_key)?;
         if shares.len() == 1 {
-            return self.commit_in_group(group, share, locking.latch, deadline).await;
+            return self.commit_in_group(group, share, locking.latch, context).await;
         }
-        let replies = Prepares::begin(self, id, &shares, locking, deadline).await?.commit(&shares).await?;
+        let replies = Prepares::begin(self, id, &shares, locking, context).await?.commit(&shares).await?;
         Ok(merge_replies(replies, &shares)?)
     }
 
-    async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
+    async fn try_shared(
+        &self,
+        txn: &Txn,
+        failures: u32,
+        context: RequestContext<'_>,
+    ) -> Result<WriteOk, Failure> {
         let shares = Arc::new(self.shares(txn)?);
         for &group in shares.keys().filter(|&&group| self.router.is_down(group)) {
             // If a group is down, this read fails at once, so the request does not wait for a commit round.
             // It succeeds only if the group has just recovered.
-            self.read_time(group, deadline).await?;
+            self.read_time(group, context.deadline).await?;
         }
-        Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares)?)
+        Ok(merge_replies(self.submit(&shares, failures, context).await?, &shares)?)
     }
 
     async fn try_moves(
@@ -245,7 +255,7 @@ impl Coordinator {
         id: TxnId,
         moves: Moves<'_>,
         locking: Locking,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk, Failure> {
         let from = self.router.group_of(moves.moved.from.slot())?;
         let to = self.router.group_of(moves.moved.to.slot())?;
@@ -257,7 +267,7 @@ impl Coordinator {
         // The source is prepared first. If that is the ascending order, the prepares may wait for locks as
         // those of a retry do, which a conflict count of 1 selects.
         let locking = Locking { conflicts: u32::from(from < to), ..locking };
-        let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
+        let prepares = Prepares::begin(self, id, &participants, locking, context).await?;
         let popped = prepares.commit_moves(moves, from, to).await?.remove(&from).unwrap_or_default();
         Ok(WriteOk::new(from, popped.time_ms, Reply::Many(popped.replies)))
     }
@@ -268,12 +278,12 @@ impl Coordinator {
         group: GroupId,
         share: &GroupShare,
         latch: Option<LatchId>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<WriteOk, Failure> {
         let command = share.with_results(Command::Txn(share.txn()));
         let weakest = Acknowledge::AfterCommit.weakest_mode();
         let batch = Batch::new(&[command]).with_latch(latch).with_replication(weakest);
-        let Replies { time_ms, replies } = self.writer.write_group(group, batch, deadline).await?;
+        let Replies { time_ms, replies } = self.writer.write_group(group, batch, context).await?;
         match last_reply(replies, group)? {
             Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),
             Reply::Rejected(Rejection::NotOwner) => Err(Failure::Moving(group)),
@@ -338,7 +348,9 @@ impl Coordinator {
     pub(crate) async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<GroupTime> {
         let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::<Key>::Keys(Vec::new()));
         // Boxing keeps the state of a read out of the future of every transaction.
-        let response = Box::pin(self.reader.read_group(read, deadline)).await.map_err(not_applied)?;
+        let response = Box::pin(self.reader.read_group(read, RequestContext::internal(deadline)))
+            .await
+            .map_err(not_applied)?;
         self.reader.group_times.learn(group, response.reading.time_ms);
         Ok(response.reading.time_ms)
     }

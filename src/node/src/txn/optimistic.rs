@@ -20,7 +20,7 @@ use super::{CommitOptions, Coordinator, Work};
 use crate::deadline::Deadline;
 use crate::errors::contention_timeout;
 use crate::limits::EXTENDED_ATTEMPTS_MAX;
-use crate::{Latches, WriteOk};
+use crate::{Latches, RequestContext, Requesters, WriteOk};
 
 /// Work that reads keys, and commits on the condition that they are unchanged.
 pub trait OptimisticWork: Send {
@@ -52,6 +52,7 @@ pub struct OptimisticTxn<'a> {
     pub(super) coordinator: &'a Coordinator,
     /// The deadline of the request. Progress with large values extends it.
     pub deadline: Deadline,
+    requesters: &'a Requesters,
     /// The latches of the current attempt, until its commit takes them.
     pub latches: Option<Latches>,
     /// The namespace epoch (the version of the namespace settings) at the start of the current attempt. The
@@ -62,8 +63,14 @@ pub struct OptimisticTxn<'a> {
 }
 
 impl<'a> OptimisticTxn<'a> {
-    pub(crate) fn new(coordinator: &'a Coordinator, deadline: Deadline) -> Self {
-        Self { coordinator, deadline, latches: None, namespace_epoch: 0, staged: StagedWrites::default() }
+    pub(crate) fn new(coordinator: &'a Coordinator, deadline: Deadline, requesters: &'a Requesters) -> Self {
+        let staged = StagedWrites::default();
+        Self { coordinator, deadline, requesters, latches: None, namespace_epoch: 0, staged }
+    }
+
+    /// Returns the context of the next step.
+    pub fn context(&self) -> RequestContext<'a> {
+        self.requesters.until(self.deadline.at())
     }
 
     /// Repeats the work until it commits.
@@ -122,14 +129,17 @@ impl<'a> OptimisticTxn<'a> {
     /// As for [`Writer::stage`](crate::writes::Writer::stage): no key has changed. `commands` may have lost
     /// their values, so they must not be committed.
     pub async fn stage(&mut self, commands: &mut [Command]) -> Result<u64> {
-        self.coordinator.writer.stage_writes(&mut self.staged, commands, &mut self.deadline).await
+        self.coordinator
+            .writer
+            .stage_writes(&mut self.staged, commands, &mut self.deadline, self.requesters)
+            .await
     }
 
     /// Commits with the latches of this attempt. Returns `None` after a conflict.
     pub(super) async fn commit(&mut self, work: Work<'_>) -> Result<Option<WriteOk>> {
         let latch = self.latches.as_ref().map(|latches| latches.id);
         let options = CommitOptions { latch, ..CommitOptions::default() };
-        let written = self.coordinator.commit(work, options, self.deadline.at()).await?;
+        let written = self.coordinator.commit(work, options, self.context()).await?;
         Ok(self.unless_conflict(written))
     }
 

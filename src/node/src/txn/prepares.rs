@@ -29,16 +29,15 @@ use super::active::ActiveTxn;
 use super::shares::{AttemptResult, Failure, GroupShare, Shares};
 use super::votes::Votes;
 use super::{Coordinator, Moves};
-use crate::WriteOk;
 use crate::deadline::{Deadline, left};
 use crate::limits::{
     ROUND_UNORDERED_WAIT, TXN_OVERDUE, TXN_PROBE_INTERVAL, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX,
     TXN_WAIT_PER_DELAY,
 };
-use crate::routing::namespace_identity::with_current_names;
 use crate::routing::unknown;
 use crate::writes::DecidedTxn;
 use crate::writes::large_command::is_large_command;
+use crate::{RequestContext, Requesters, WriteOk};
 
 /// How the prepares of an attempt wait for keys that other transactions have locked or latched.
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +87,7 @@ pub(super) struct Prepares<'a> {
     /// Whether a prepare waits only briefly for its keys even if the attempt has no locks yet.
     always_waits_briefly: bool,
     deadline: Deadline,
+    requesters: &'a Requesters,
     /// Keeps the groups' leaders from resolving the transaction as overdue. `None` once the outcome is
     /// known.
     active: Option<ActiveTxn>,
@@ -100,7 +100,7 @@ impl Drop for Prepares<'_> {
             && Handle::try_current().is_ok()
         {
             let sent = std::mem::take(self.sent.get_mut());
-            task::spawn(with_current_names(self.coordinator.resolver.clone().abandon(active, sent)));
+            task::spawn(self.coordinator.resolver.clone().abandon(active, sent));
         }
     }
 }
@@ -111,16 +111,16 @@ impl<'a> Prepares<'a> {
         id: TxnId,
         shares: &Shares,
         locking: Locking,
-        deadline: Instant,
+        context: RequestContext<'a>,
     ) -> Result<Self, Failure> {
         let mut times = Vec::with_capacity(shares.len());
         for &group in shares.keys() {
-            times.push(coordinator.time_of(group, deadline));
+            times.push(coordinator.time_of(group, context.deadline));
         }
         let times = try_join_all(times).await?;
         let start_times = shares.keys().copied().zip(times).collect();
         let active = Some(coordinator.resolver.active.begin(id));
-        let deadline = Deadline::new(deadline, coordinator.router.request_timeout());
+        let deadline = Deadline::new(context.deadline, coordinator.router.request_timeout());
         Ok(Self {
             coordinator,
             id,
@@ -128,6 +128,7 @@ impl<'a> Prepares<'a> {
             locking,
             always_waits_briefly: false,
             deadline,
+            requesters: context.requesters,
             active,
             sent: Mutex::default(),
         })
@@ -342,7 +343,9 @@ impl<'a> Prepares<'a> {
         let is_large = is_large_command(group, &prepare);
         let writer = self.coordinator.writer.clone();
         let deadline = self.deadline.at();
-        let response = async move { writer.write_group(group, prepare, deadline).await }.boxed();
+        let requesters = self.requesters.clone();
+        let response =
+            async move { writer.write_group(group, prepare, requesters.until(deadline)).await }.boxed();
 
         // The transfer of a large prepare ends with its request, whose client is charged for the memory.
         if is_large {

@@ -25,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::active::{ActiveTxn, ActiveTxns};
 use super::latch::withdraw_prepare;
 use super::prepares::{PendingResponse, SentPrepares};
+use crate::RequestContext;
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE, TXN_WITHDRAWAL_INTERVAL,
@@ -167,8 +168,8 @@ impl Resolver {
     /// Sends commands to a group, and returns the reply to the last one. They are not batched with other
     /// writes, which may be waiting for the keys that these commands unlock.
     async fn send(&self, group: GroupId, commands: &[Command]) -> Option<Reply> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        self.writer.write_entry(group, Batch::new(commands), deadline).await.ok()?.replies.pop()
+        let context = RequestContext::internal(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        self.writer.write_entry(group, Batch::new(commands), context).await.ok()?.replies.pop()
     }
 
     /// Sends an [`Abort`] to one participant. Returns whether it succeeded, or `None` if that is unknown.
@@ -176,7 +177,8 @@ impl Resolver {
     /// prepared, because that leader may commit.
     pub(super) async fn try_abort(&self, id: TxnId, group: GroupId, deadline: Instant) -> Option<bool> {
         let abort = Batch::new(&[Command::Abort(Abort { id })]);
-        let response = self.writer.write_entry(group, abort, deadline).await.ok()?;
+        let response =
+            self.writer.write_entry(group, abort, RequestContext::internal(deadline)).await.ok()?;
         Some(response.replies == [Reply::Decided(false)])
     }
 

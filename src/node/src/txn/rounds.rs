@@ -21,14 +21,14 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::random;
 use quorate_state::command::{Rejection, Replies, Reply, TxnId};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Coordinator;
+use super::caller_queue::{Caller, CallerQueue, QueuedWork};
 use super::prepares::{Locking, Prepares};
 use super::shares::{AttemptResult, Failure, Shares, total_bytes};
-use crate::WriteOk;
 use crate::deadline::left;
 use crate::errors::contention_timeout;
 use crate::limits::{
@@ -36,22 +36,20 @@ use crate::limits::{
     ROUND_LOCK_TIMEOUT_FACTOR, ROUND_PRECHECKED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
     TXN_START_TIME_AGE_MAX,
 };
-use crate::routing::{Requesters, wait_deadline};
+use crate::routing::wait_deadline;
+use crate::{RequestContext, WriteOk};
 
 /// The requests that wait for a round at this node.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct RoundQueue {
+    waiting: CallerQueue<RoundWork>,
     state: Mutex<QueueState>,
     /// Notified when requests enter the queue.
     joined: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct QueueState {
-    /// The requests, in the order of their arrival.
-    waiting: BTreeMap<u64, Request>,
-    /// The number of requests that have arrived, which numbers them.
-    arrivals: u64,
     /// The rounds that begin before this time are prechecked.
     precheck_until: Option<Instant>,
     /// How long the latest round without a conflict took to commit.
@@ -60,35 +58,23 @@ struct QueueState {
     unavailable: BTreeMap<GroupId, Error>,
 }
 
-#[derive(Debug)]
-struct Request {
-    /// The request's key in `QueueState::waiting`.
-    number: u64,
-    /// Its commands for each group.
+type Request = Caller<RoundWork>;
+
+struct RoundWork {
+    /// The request's commands for each group.
     shares: Arc<Shares>,
-    requesters: Requesters,
-    /// After this time the request joins no round, so that its client learns in time that it was not
-    /// applied.
-    join_by: Instant,
-    deadline: Instant,
     /// How long its round waits for keys.
     lock_timeout: Duration,
     /// The most requests that its round may have. It is lowered after a round was too large.
     round_size_max: usize,
-    response: oneshot::Sender<Response>,
 }
 
-#[derive(Debug)]
-struct Response {
-    result: AttemptResult,
-    /// The request's lock timeout, which it keeps if it joins again.
-    lock_timeout: Duration,
-}
+impl QueuedWork for RoundWork {
+    type Output = BTreeMap<GroupId, Replies>;
+    type Error = Failure;
 
-impl Request {
-    fn respond(self, result: AttemptResult) {
-        // The receiver is gone if the request was cancelled or has timed out.
-        let _ = self.response.send(Response { result, lock_timeout: self.lock_timeout });
+    fn too_late() -> Error {
+        contention_timeout()
     }
 }
 
@@ -96,99 +82,59 @@ impl RoundQueue {
     /// Commits a request in one of this node's rounds. `shares` has its commands for each group. While
     /// another transaction has locked one of its keys, or latched it (claimed it in the leader's memory),
     /// the request leaves the queue, pauses, and joins again.
-    pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
-        let join_by = wait_deadline(deadline);
+    pub(super) async fn join(&self, shares: Arc<Shares>, context: RequestContext<'_>) -> AttemptResult {
+        let join_by = wait_deadline(context.deadline);
         let mut lock_timeout = ROUND_LOCK_TIMEOUT;
         loop {
-            let (response, mut responded) = oneshot::channel();
-            let number = {
-                let mut state = self.state.lock();
-                state.arrivals += 1;
-                let number = state.arrivals;
-                let shares = shares.clone();
-                let round_size_max = usize::MAX;
-                let requesters = Requesters::current();
-                let request = Request {
-                    number,
-                    shares,
-                    requesters,
-                    join_by,
-                    deadline,
-                    lock_timeout,
-                    round_size_max,
-                    response,
-                };
-                state.waiting.insert(number, request);
-                number
-            };
+            let work = RoundWork { shares: shares.clone(), lock_timeout, round_size_max: usize::MAX };
+            let response = self.waiting.join(work, join_by, context);
             self.joined.notify_one();
 
-            // A request that is still in the queue has certainly not been applied. Once a round has taken it,
-            // only that round knows the outcome.
-            let mut response = timeout_at(join_by, &mut responded).await;
-            if response.is_err() {
-                if self.state.lock().waiting.remove(&number).is_some() {
-                    return Err(contention_timeout().into());
-                }
-                response = timeout_at(deadline, responded).await;
-            }
-            let Ok(Ok(response)) = response else {
+            let Ok(Some((work, result))) = timeout_at(context.deadline, response).await else {
                 let detail =
                     "the write may or may not have been applied: its transaction was not decided in time";
                 return Err(Error::unknown(ErrorKind::Timeout, detail).into());
             };
 
-            match response.result {
+            match result {
                 Err(Failure::Conflict(_)) if left(join_by) > ROUND_BLOCKED_PAUSE => {
                     sleep(ROUND_BLOCKED_PAUSE).await
                 }
                 Err(Failure::Conflict(_)) => return Err(contention_timeout().into()),
                 result => return result,
             }
-            lock_timeout = response.lock_timeout;
+            lock_timeout = work.lock_timeout;
         }
     }
 
     /// Takes the first requests, as many as fit into a round.
     fn take_round(&self) -> Vec<Request> {
-        let state = &mut *self.state.lock();
-        let now = Instant::now();
-        let mut round = Vec::new();
+        let state = self.state.lock();
+        let mut size = 0;
         let mut size_max = usize::MAX;
         let mut commands = 0;
         let mut bytes = 0;
 
-        while let Some(next) = state.waiting.first_entry() {
-            let request = next.get();
-            let outage = request.shares.keys().find_map(|group| state.unavailable.get_key_value(group));
-            if let Some((&group, error)) = outage {
-                next.remove().respond(Err(Failure::Leaderless(group, error.clone())));
-                continue;
+        self.waiting.take(|request| {
+            let RoundWork { shares, round_size_max, .. } = &request.work;
+            if let Some((&group, error)) =
+                shares.keys().find_map(|group| state.unavailable.get_key_value(group))
+            {
+                return Err(Failure::Leaderless(group, error.clone()));
             }
-            if let Err(refusal) = request.requesters.check() {
-                next.remove().respond(Err(refusal.into()));
-                continue;
-            }
-            if request.join_by <= now || request.response.is_closed() {
-                next.remove().respond(Err(contention_timeout().into()));
-                continue;
-            }
+            request.check()?;
 
-            size_max = size_max.min(request.round_size_max);
-            commands += request.shares.values().map(|share| share.commands.len()).sum::<usize>();
-            bytes += total_bytes(&request.shares);
-            let fits = round.len() < size_max && commands <= ROUND_COMMANDS_MAX && bytes <= ROUND_BYTES_MAX;
-            if !fits && !round.is_empty() {
-                break;
-            }
-            round.push(next.remove());
-        }
-        round
+            size += 1;
+            size_max = size_max.min(*round_size_max);
+            commands += shares.values().map(|share| share.commands.len()).sum::<usize>();
+            bytes += total_bytes(shares);
+            Ok(size == 1 || size <= size_max && commands <= ROUND_COMMANDS_MAX && bytes <= ROUND_BYTES_MAX)
+        })
     }
 
     /// Returns the requests of an aborted round to their original positions in the queue.
     fn put_back(&self, round: Vec<Request>) {
-        self.state.lock().waiting.extend(round.into_iter().map(|request| (request.number, request)));
+        self.waiting.put_back(round);
         self.joined.notify_one();
     }
 
@@ -251,8 +197,7 @@ impl Coordinator {
             round = self.precheck_round(round).await;
         }
 
-        let requesters = Requesters::joined(round.iter().map(|request| &request.requesters));
-        let failure = match requesters.scope(self.commit_round(&round)).await {
+        let failure = match self.commit_round(&round).await {
             Ok(replies) => return distribute(replies, round),
             // `Missing` means that the sender of a forwarded request has given it up (fenced it). A round
             // has no conditions, so any other rejection means that it is too large.
@@ -270,7 +215,7 @@ impl Coordinator {
                 // The group's requests get their response here. The exclusion of a removed group ends at
                 // once, so from the queue they would enter one failing round after the other without a pause.
                 let (failed, others): (Vec<_>, Vec<_>) =
-                    round.into_iter().partition(|request| request.shares.contains_key(group));
+                    round.into_iter().partition(|request| request.work.shares.contains_key(group));
                 for request in failed {
                     request.respond(Err(failure.clone()));
                 }
@@ -278,7 +223,8 @@ impl Coordinator {
             }
             Failure::Conflict(_) => {
                 for request in &mut round {
-                    request.lock_timeout = request.lock_timeout.saturating_mul(ROUND_LOCK_TIMEOUT_FACTOR);
+                    request.work.lock_timeout =
+                        request.work.lock_timeout.saturating_mul(ROUND_LOCK_TIMEOUT_FACTOR);
                 }
                 self.queue.precheck_next_rounds();
                 return self.queue.put_back(round);
@@ -303,7 +249,7 @@ impl Coordinator {
             self.queue.precheck_next_rounds();
         } else {
             for request in &mut round {
-                request.round_size_max = size;
+                request.work.round_size_max = size;
             }
         }
         self.queue.put_back(round);
@@ -311,15 +257,16 @@ impl Coordinator {
 
     /// Prepares the groups in parallel, and after a conflict once more in order.
     async fn commit_round(&self, round: &[Request]) -> AttemptResult {
-        let Some(first) = round.first() else { return Ok(BTreeMap::new()) };
-        let Request { mut deadline, mut join_by, mut lock_timeout, .. } = *first;
+        let Some((requesters, deadline)) = Caller::joined(round) else { return Ok(BTreeMap::new()) };
+        let context = requesters.until(deadline);
 
+        let mut join_by = deadline;
+        let mut lock_timeout = Duration::ZERO;
         let mut shares = Shares::new();
         for request in round {
-            deadline = deadline.max(request.deadline);
             join_by = join_by.min(request.join_by);
-            lock_timeout = lock_timeout.max(request.lock_timeout);
-            for (&group, share) in request.shares.iter() {
+            lock_timeout = lock_timeout.max(request.work.lock_timeout);
+            for (&group, share) in request.work.shares.iter() {
                 shares.entry(group).or_default().append(share);
             }
         }
@@ -328,8 +275,7 @@ impl Coordinator {
             self.router.with_round_trips(lock_timeout.min(left(join_by)).max(ROUND_LOCK_TIMEOUT));
         let mut locking = Locking { conflicts: 0, latch: None, round_lock_timeout: Some(lock_timeout) };
         loop {
-            let prepares =
-                Prepares::begin(self, TxnId(random::bits128()), &shares, locking, deadline).await?;
+            let prepares = Prepares::begin(self, TxnId(random::bits128()), &shares, locking, context).await?;
             let began_at = Instant::now();
             match prepares.commit(&shares).await {
                 Ok(replies) if locking.conflicts == 0 => {
@@ -346,7 +292,7 @@ impl Coordinator {
     async fn precheck_round(self: &Arc<Self>, round: Vec<Request>) -> Vec<Request> {
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, request) in round.iter().enumerate() {
-            for &group in request.shares.keys() {
+            for &group in request.work.shares.keys() {
                 by_group.entry(group).or_default().push(index);
             }
         }
@@ -357,7 +303,7 @@ impl Coordinator {
         let blocked_after = ROUND_BLOCKED_AFTER + self.queue.state.lock().round_duration;
         let mut queries = Vec::new();
         for (&group, indexes) in &by_group {
-            let shares = indexes.iter().map(|&index| &round[index].shares[&group]).collect();
+            let shares = indexes.iter().map(|&index| &round[index].work.shares[&group]).collect();
             queries.push(self.precheck(group, shares, blocked_after));
         }
 
@@ -407,7 +353,7 @@ fn distribute(replies: BTreeMap<GroupId, Replies>, round: Vec<Request>) {
     for (group, Replies { time_ms, replies }) in replies {
         let mut replies = replies.into_iter();
         for (request, result) in round.iter().zip(&mut results) {
-            if let Some(share) = request.shares.get(&group) {
+            if let Some(share) = request.work.shares.get(&group) {
                 let replies = replies.by_ref().take(share.commands.len()).collect();
                 result.insert(group, Replies { time_ms, replies });
             }

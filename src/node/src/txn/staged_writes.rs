@@ -12,6 +12,7 @@ use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
+use crate::Requesters;
 use crate::deadline::Deadline;
 use crate::writes::Writer;
 use crate::writes::large_command::unstaged_bytes_max;
@@ -53,6 +54,7 @@ impl Writer {
         writes: &mut StagedWrites,
         commands: &mut [Command],
         deadline: &mut Deadline,
+        requesters: &Requesters,
     ) -> Result<u64> {
         let mut earlier = std::mem::take(&mut writes.0);
         let mut chunks = 0;
@@ -101,7 +103,7 @@ impl Writer {
                 ),
             };
             // Boxing keeps the state of a transfer out of the future of every transaction.
-            let staged = Box::pin(self.stage(group, start, writer, deadline)).await?;
+            let staged = Box::pin(self.stage(group, start, writer, deadline, requesters)).await?;
             chunks += staged.chunks();
             set.content = Content::Staged(staged.id);
             writes.0.push(StagedWrite { key: set.key.clone(), staged, value });

@@ -15,14 +15,13 @@ use quorate_state::command::{
     ApplyStaged, Command, Growth, Rejection, Replies, Reply, StageStart, decode_commands,
 };
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
-use tokio::time::Instant;
 
 use super::Writer;
-use crate::Acknowledge;
 use crate::deadline::Deadline;
 use crate::limits::UNSTAGED_CHUNKS_MAX;
 use crate::metadata::META_GROUP;
 use crate::routing::too_large;
+use crate::{Acknowledge, RequestContext};
 
 /// Returns the size of the largest command that is written as one log entry, in bytes.
 pub(crate) fn unstaged_bytes_max() -> usize {
@@ -48,7 +47,7 @@ impl Writer {
         &self,
         group: GroupId,
         batch: Batch,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Replies> {
         let bytes = batch.commands.len();
         if bytes > PROPOSAL_BYTES_MAX {
@@ -65,11 +64,11 @@ impl Writer {
             .filter(|command| command.key().is_some())
             .map(|command| (command.is_txn_step(), command.growth() != Growth::Data || command.allows_oom()))
         else {
-            return self.write_alone(group, batch, deadline).await;
+            return self.write_alone(group, batch, context).await;
         };
 
         // Receiving and encoding the command may have used up much of the time.
-        let mut deadline = Deadline::new(deadline, self.router.request_timeout());
+        let mut deadline = Deadline::new(context.deadline, self.router.request_timeout());
         deadline.renew();
 
         // A staged string has at most `VALUE_BYTES_CEILING` bytes. The rest of the command travels in the
@@ -78,11 +77,11 @@ impl Writer {
         let tail = head.split_off(bytes.min(VALUE_BYTES_CEILING));
         let start = StageStart::Value { bytes: bytes as u64 };
         let writer = ValueWriter::new(head.into(), chunk_bytes());
-        let staged = match self.stage(group, start, writer, &mut deadline).await {
+        let staged = match self.stage(group, start, writer, &mut deadline, context.requesters).await {
             Ok(staged) => staged,
             // A full node has no memory for the chunks, but must still accept a `DEL` of many keys.
             Err(error) if error.kind == ErrorKind::QuotaExceeded && runs_when_full => {
-                return self.write_alone(group, batch, deadline.at()).await;
+                return self.write_alone(group, batch, context.until(deadline.at())).await;
             }
             Err(error) => return Err(error),
         };
@@ -96,7 +95,7 @@ impl Writer {
         apply.namespaces = batch.namespaces.clone();
         drop(batch);
 
-        let written = self.write_alone(group, apply, deadline.at()).await?;
+        let written = self.write_alone(group, apply, context.until(deadline.at())).await?;
 
         // `Aborted` means that the group has dropped the chunks. For a step of a cross-group commit, such
         // as a prepare, the coordinator handles that reply itself.

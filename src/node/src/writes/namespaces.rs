@@ -12,10 +12,10 @@ use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;
 use quorate_state::command::{Rejection, Replies, Reply};
-use tokio::time::Instant;
 
 use super::Writer;
 use crate::routing::namespace_identity::check_identity;
+use crate::{RequestContext, Requesters};
 
 /// Returns the namespace for which the leader has refused a batch, and the group's epoch of it.
 pub(super) fn mismatch_of(replies: &Replies) -> Option<(NamespaceId, u64)> {
@@ -30,7 +30,7 @@ pub(super) fn mismatch_of(replies: &Replies) -> Option<(NamespaceId, u64)> {
 impl Writer {
     /// Gives a request the epochs of its namespaces, and raises its replication mode to theirs. Both come
     /// from one version of the metadata, so a group that accepts the epochs has the same modes.
-    pub(super) fn apply_namespaces(&self, request: &mut Batch) -> Result<()> {
+    pub(super) fn apply_namespaces(&self, request: &mut Batch, requesters: &Requesters) -> Result<()> {
         if request.namespaces.as_slice().is_empty() {
             request.replication = ReplicationMode::Sync;
             return Ok(());
@@ -38,7 +38,7 @@ impl Writer {
         self.router.with_metadata(|metadata| {
             request.namespaces.set_epochs(&metadata.namespace_epochs);
             for &(namespace, _) in request.namespaces.as_slice() {
-                check_identity(metadata, namespace)?;
+                check_identity(metadata, namespace, requesters)?;
 
                 // The modes are ordered from the strongest to the weakest, so `min` raises the mode.
                 request.replication = request.replication.min(metadata.replication_of(namespace));
@@ -52,15 +52,15 @@ impl Writer {
         &self,
         group: GroupId,
         mut request: Batch,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Replies> {
         loop {
-            self.apply_namespaces(&mut request)?;
-            let replies = self.write_entry(group, request.clone(), deadline).await?;
+            self.apply_namespaces(&mut request, context.requesters)?;
+            let replies = self.write_entry(group, request.clone(), context).await?;
             let Some((refused, group_epoch)) = mismatch_of(&replies) else { return Ok(replies) };
             let sent = request.namespaces.as_slice().iter().find(|(namespace, _)| *namespace == refused);
             let request_epoch = sent.map_or(group_epoch, |(_, changed_at)| *changed_at);
-            self.router.await_agreement(group, request_epoch, group_epoch, deadline).await?;
+            self.router.await_agreement(group, request_epoch, group_epoch, context.deadline).await?;
         }
     }
 }

@@ -30,6 +30,7 @@ use tracing::Instrument as _;
 use super::Writer;
 use super::admission::check_namespace_quotas;
 use super::large_command::staged_batch;
+use crate::RequestContext;
 use crate::deadline::{left, millis_until};
 use crate::errors::contention_timeout;
 use crate::limits::{ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
@@ -123,7 +124,7 @@ impl Writer {
         &self,
         group: GroupId,
         mut batch: Batch,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Replies> {
         if batch.commands.len() > PROPOSAL_BYTES_MAX {
             return Err(too_large(group, batch.commands.len()));
@@ -136,19 +137,14 @@ impl Writer {
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
 
             let batch = &batch;
-            let attempt = |node| async move {
-                if self.router.doubts_requesters(group)
-                    && let Err(refusal) = Box::pin(self.router.confirm_requesters(deadline)).await
-                {
-                    return Attempt::Finished(Err(refusal.group(group)));
-                }
-                self.try_write(node, group, batch, deadline).await
-            };
+            let attempt = |node| self.try_write(node, group, batch, context);
 
             // Limit a transaction's search for a leader, because it keeps keys locked in other groups.
             let route_by = match batch.lock_timeout {
-                Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),
-                None => deadline,
+                Some(_) => {
+                    context.deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX))
+                }
+                None => context.deadline,
             };
 
             match (self.router.until_done(group, route_by, attempt).await, &proposal) {
@@ -158,18 +154,21 @@ impl Writer {
                     // The group keeps too many unacknowledged replies. Pause, so that the next proposal can
                     // acknowledge those that arrive in the meantime.
                     sleep(ROUTE_PAUSE).await;
-                    if Instant::now() + ROUTE_PAUSE >= deadline {
+                    if Instant::now() + ROUTE_PAUSE >= context.deadline {
                         return Err(queue_full(group));
                     }
                 }
                 (Ok(replies), _) => return Ok(replies),
                 (Err(error), Some(proposal))
-                    if error.outcome == Some(Outcome::Unknown) && Instant::now() + ROUTE_PAUSE < deadline =>
+                    if error.outcome == Some(Outcome::Unknown)
+                        && Instant::now() + ROUTE_PAUSE < context.deadline =>
                 {
                     mutant!(RetryProposed => continue);
                     mutant!(CommitTwice => if batch.is_txn_step { return Err(error) });
                     // Recovery is rare, so its state is kept out of the future of every write.
-                    if let Some(replies) = Box::pin(self.recover(group, proposal.id(), deadline)).await? {
+                    if let Some(replies) =
+                        Box::pin(self.recover(group, proposal.id(), context.deadline)).await?
+                    {
                         return Ok(replies);
                     }
                 }
@@ -193,7 +192,7 @@ impl Writer {
         let batch = &Batch::new(&[Command::Recover(Recover { id })]);
         // `Recover` is idempotent, so every failed attempt is repeated.
         let attempt = |node| async move {
-            match self.try_write(node, group, batch, deadline).await {
+            match self.try_write(node, group, batch, RequestContext::internal(deadline)).await {
                 Attempt::Finished(Err(error)) => Attempt::Unavailable(error.detail),
                 // The proposal is in the same log entry as the query, or in a transaction that has not
                 // finished.
@@ -225,22 +224,27 @@ impl Writer {
         }
     }
 
-    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the
-    /// attempt ends with an unknown outcome as soon as another leader is known. Without a local replica, this
-    /// node may miss the new leader's report, so the attempt also ends when the node fails.
+    /// Sends a batch to one node, unless a client has left. A paused or isolated leader may not respond
+    /// before the deadline, so the attempt ends with an unknown outcome as soon as another leader is known.
+    /// Without a local replica, this node may miss the new leader's report, so the attempt also ends when the
+    /// node fails.
     pub async fn try_write(
         &self,
         node: NodeId,
         group: GroupId,
         batch: &Batch,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Attempt<Replies> {
+        if let Err(refusal) = self.router.confirm_for(group, context).await {
+            return Attempt::Finished(Err(refusal));
+        }
+
         tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
         let attempt = pin!(async {
             if node == self.router.id {
-                attempt_of(self.propose_local(group, batch.clone(), deadline).await)
+                attempt_of(self.propose_local(group, batch.clone(), context.deadline).await)
             } else {
-                self.forward_write(node, group, batch, deadline).await
+                self.forward_write(node, group, batch, context.deadline).await
             }
         });
 
@@ -252,7 +256,7 @@ impl Writer {
         router.unless(attempt, gives_up).await.unwrap_or_else(|| {
             Attempt::Finished(Err(unknown(
                 group,
-                deadline,
+                context.deadline,
                 format!("node {node} failed or lost the leadership"),
             )))
         })

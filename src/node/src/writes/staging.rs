@@ -15,13 +15,13 @@ use quorate_runtime::random;
 use quorate_state::chunk::{ValueWriter, is_last};
 use quorate_state::command::{Command, Rejection, Reply, Stage, StageStart, TxnId};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use super::Writer;
 use crate::deadline::Deadline;
 use crate::errors::nothing_written;
 use crate::limits::STAGED_CHUNKS_IN_FLIGHT;
 use crate::writes::DecidedTxn;
+use crate::{RequestContext, Requesters};
 
 /// A value that is being staged in a group. Keep it until the command that names it has finished: dropping it
 /// removes the value from the group, unless it was written.
@@ -81,6 +81,7 @@ impl Writer {
         start: StageStart,
         mut writer: ValueWriter,
         deadline: &mut Deadline,
+        requesters: &Requesters,
     ) -> Result<Staged> {
         let mut staged = self.begin_staging(group, start);
         loop {
@@ -93,7 +94,7 @@ impl Writer {
             let (chunks, rest) = blocking::run(encode)
                 .await
                 .map_err(|error| Error::not_applied(ErrorKind::Internal, error.to_string()))?;
-            self.stage_chunks(&mut staged, &chunks, deadline).await?;
+            self.stage_chunks(&mut staged, &chunks, deadline, requesters).await?;
             let Some(rest) = rest else { return Ok(staged) };
             writer = rest;
         }
@@ -124,10 +125,11 @@ impl Writer {
         staged: &mut Staged,
         mut chunks: &[Bytes],
         deadline: &mut Deadline,
+        requesters: &Requesters,
     ) -> Result<()> {
         while !chunks.is_empty() {
             let window = &chunks[..chunks.len().min(STAGED_CHUNKS_IN_FLIGHT)];
-            let accepted = self.stage_window(staged, window, deadline.at()).await?;
+            let accepted = self.stage_window(staged, window, requesters.until(deadline.at())).await?;
             staged.chunks += accepted as u64;
             chunks = &chunks[accepted..];
             deadline.renew();
@@ -138,11 +140,16 @@ impl Writer {
     /// Sends some chunks concurrently, and returns how many of them the group has accepted, which is at
     /// least one. The group ignores a chunk that overtakes an earlier one, which can happen after a leader
     /// change.
-    async fn stage_window(&self, staged: &Staged, window: &[Bytes], deadline: Instant) -> Result<usize> {
+    async fn stage_window(
+        &self,
+        staged: &Staged,
+        window: &[Bytes],
+        context: RequestContext<'_>,
+    ) -> Result<usize> {
         let group = staged.group;
         let mut writes = Vec::new();
         for (sequence, chunk) in (staged.chunks..).zip(window) {
-            writes.push(self.write_entry(group, staged.batch(sequence, chunk), deadline));
+            writes.push(self.write_entry(group, staged.batch(sequence, chunk), context));
         }
         let mut accepted = 0;
         let mut failure = None;

@@ -19,7 +19,7 @@ use quorate_primitives::{GroupId, task};
 use quorate_runtime::batching::{Batches, Execution};
 use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
 use quorate_telemetry::trace;
-use quorate_telemetry::trace::{Protocol, RequestContext, RequestTimings, RequestTrace, TARGET};
+use quorate_telemetry::trace::{RequestTimings, RequestTrace, TARGET, TraceContext};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -28,13 +28,14 @@ use super::admission::Admission;
 use super::large_command::is_large_command;
 use super::namespaces::mismatch_of;
 use super::proposal::Proposals;
+use crate::RequestContext;
 use crate::limits::GROUP_COMMIT_YIELDS_MAX;
 use crate::routing::{Requesters, Router, unknown};
 use crate::rpc::Forwarded;
 use crate::writes::DecidedTxn;
 
 /// The requests of an open batch, which further requests may still join.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct OpenWrites {
     group: GroupId,
     /// The class of the requests, or `None` for a request that is sent alone.
@@ -96,6 +97,13 @@ impl Class {
     }
 }
 
+impl Default for OpenWrites {
+    fn default() -> Self {
+        let requesters = Requesters::NONE.clone();
+        Self { group: 0, class: None, requests: Vec::new(), requesters, commands: 0, bytes: 0, trace: None }
+    }
+}
+
 impl OpenWrites {
     fn accepts(&self, group: GroupId, class: Option<Class>, commands: usize, bytes: usize) -> bool {
         self.group == group
@@ -106,14 +114,20 @@ impl OpenWrites {
     }
 
     /// Adds a request. Returns its index, and the position of its first command.
-    fn add(&mut self, group: GroupId, class: Option<Class>, request: Batch) -> (usize, usize) {
+    fn add(
+        &mut self,
+        group: GroupId,
+        class: Option<Class>,
+        request: Batch,
+        requesters: &Requesters,
+    ) -> (usize, usize) {
         let position = (self.requests.len(), self.commands);
         self.group = group;
         self.class = class;
         self.commands += request.count as usize;
         self.bytes += request.commands.len();
         self.requests.push(request);
-        self.requesters.add_current();
+        self.requesters.add(requesters);
         match &self.trace {
             Some(first) => tracing::debug!(target: TARGET, group, batch = first.id(), "join"),
             None => self.trace = trace::current_trace(),
@@ -166,22 +180,27 @@ impl Writer {
         &self,
         group: GroupId,
         mut request: Batch,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Replies> {
         trace::record(|stats| stats.group = Some(group));
-        self.apply_namespaces(&mut request)?;
+
+        // This wait must not delay the other requests of a batch.
+        if self.router.may_have_late_input(context.requesters) {
+            self.router.confirm_for(group, context).await?;
+        }
+        self.apply_namespaces(&mut request, context.requesters)?;
 
         // Boxing keeps the state of the rare cases out of the future of every write.
         let replies = if is_large_command(group, &request) {
-            Box::pin(self.write_large(group, request, deadline)).await?
+            Box::pin(self.write_large(group, request, context)).await?
         } else {
             let class = Class::of(&request);
             let count = request.count as usize;
             let bytes = request.commands.len();
             let ((index, first), completion, execution) = self.write_batches.join(
-                deadline,
+                context.deadline,
                 |open| open.accepts(group, class, count, bytes),
-                |open| open.add(group, class, request),
+                |open| open.add(group, class, request, context.requesters),
             );
             self.arrivals.fetch_add(1, Ordering::Relaxed);
 
@@ -193,11 +212,11 @@ impl Writer {
 
             // If the combined batch was refused, this request is sent again on its own.
             let result = completion.wait().await;
-            let result =
-                result.ok_or_else(|| unknown(group, deadline, "the node is stopping or stalled".into()))?;
+            let result = result
+                .ok_or_else(|| unknown(group, context.deadline, "the node is stopping or stalled".into()))?;
             trace::record(|stats| stats.timings.include(&result.timings));
             match (result.refused.get(index), &result.replies) {
-                (Some(request), _) => Box::pin(self.write_alone(group, request.clone(), deadline)).await?,
+                (Some(request), _) => Box::pin(self.write_alone(group, request.clone(), context)).await?,
                 (None, Ok(replies)) => take_replies(&mut replies.lock(), first, count),
                 (None, Err(error)) => return Err(error.clone()),
             }
@@ -213,9 +232,9 @@ impl Writer {
         self.gather().await;
         let (OpenWrites { group, mut requests, requesters, trace, .. }, deadline) = execution.close();
         let open_for = opened_at.elapsed();
-        let context = RequestContext::new(Protocol::Resp, trace, false);
-        let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
-        let (replies, mut stats, _) = trace::with_context(context, requesters.scope(written)).await;
+        let traced = TraceContext::new(None, trace, false);
+        let written = Box::pin(self.write_entry(group, Batch::joined(&requests), requesters.until(deadline)));
+        let (replies, mut stats, _) = trace::with_context(traced, written).await;
         stats.timings.queued += open_for;
 
         // The batch was also refused if the group has another version (epoch) of a namespace's settings.
@@ -282,7 +301,7 @@ mod tests {
     fn are_joined(first: (GroupId, Batch), second: (GroupId, Batch)) -> bool {
         let (group, second) = second;
         let mut open = OpenWrites::default();
-        open.add(first.0, Class::of(&first.1), first.1);
+        open.add(first.0, Class::of(&first.1), first.1, Requesters::NONE);
         open.accepts(group, Class::of(&second), second.count as usize, second.commands.len())
     }
 

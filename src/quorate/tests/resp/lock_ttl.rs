@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::{MirroredState, StateRank};
+use quorate_node::{MirroredState, RequestContext, StateRank};
 use quorate_primitives::time::GroupTime;
 use tokio::time::Instant;
 
@@ -118,7 +118,7 @@ async fn lock_outlives_its_copy_in_a_mirrored_cluster() {
     let absent = |key: &'static str| (Bytes::from(key), MirroredState::Absent(Some(rank.clone()), 0));
     let states = vec![absent("lock:job"), absent("plain")];
     let deadline = Instant::now() + Duration::from_secs(60);
-    server.node.mirror().merge("default", &other, states, deadline).await.unwrap();
+    server.node.mirror().merge("default", &other, states, RequestContext::internal(deadline)).await.unwrap();
 
     assert_eq!(redis.call("EXISTS plain").await, ":0");
     assert_eq!(redis.call("LOCK.ACQUIRE job b 1000").await, "nil");

@@ -11,6 +11,7 @@ use quorate_api::types::OperationState;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_group::{Batch, Group};
+use quorate_node::RequestContext;
 use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
 use quorate_state::command::{
@@ -192,7 +193,9 @@ async fn pop_finds_an_element_that_moves_to_a_key_that_it_has_read() {
             assert_eq!(redis.call(&push.replace('#', "a")).await, ":1");
             let delete = Command::Delete(Delete { key: key("b"), condition: Condition::None });
             let txn = Txn::new(Vec::new(), vec![delete]);
-            node.commit(txn, Some(latches), None, Instant::now() + LONG).await.unwrap();
+            node.commit(txn, Some(latches), None, RequestContext::internal(Instant::now() + LONG))
+                .await
+                .unwrap();
             let reply = popper.read_reply().await;
             assert!(reply.starts_with("[\"a\""), "{pop} with {groups} groups: {reply}");
         }

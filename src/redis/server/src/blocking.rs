@@ -26,7 +26,7 @@ use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::{LockWaiter, QueuedRequest};
+use quorate_node::{LockWaiter, QueuedRequest, RequestContext};
 use quorate_primitives::key::{Key, NamespaceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -255,7 +255,8 @@ impl BlockedCommand {
         let deadline = self.deadline;
 
         // This limits the reads of the lock or the fill lease, but not the wait itself.
-        let read_deadline = || deadline.unwrap_or_else(Instant::now) + node.request_timeout();
+        let reading =
+            || RequestContext::internal(deadline.unwrap_or_else(Instant::now) + node.request_timeout());
         let woken = async {
             match &mut self.awaited {
                 Awaited::Elements => {}
@@ -266,10 +267,10 @@ impl BlockedCommand {
                 Awaited::Shutdown => return std::future::pending().await,
                 // These futures are boxed, so that they do not enlarge the wait of every blocked client.
                 Awaited::Lock(queued) => {
-                    return node.locks().await_chance(queued, read_deadline()).boxed().await;
+                    return node.locks().await_chance(queued, reading()).boxed().await;
                 }
                 Awaited::FillLease(key, waiter) => {
-                    return node.fill_leases().await_fetch(key, waiter, read_deadline()).boxed().await;
+                    return node.fill_leases().await_fetch(key, waiter, reading()).boxed().await;
                 }
                 Awaited::NextAttempt => return Ok(()),
             }

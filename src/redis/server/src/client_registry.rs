@@ -11,11 +11,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
-use quorate_node::routing::Presence;
+use quorate_node::routing::{Ending, Presence};
 use quorate_primitives::time::BootTime;
 use quorate_runtime::client_memory::{ClientAccount, ClientMemory};
 use quorate_runtime::clock::boot_ms;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::command_table;
 
@@ -45,7 +45,7 @@ pub(crate) struct RespClient {
     pub(crate) caller: Mutex<Option<Caller>>,
     /// Accounts for the connection's buffer memory.
     pub(crate) account: Arc<ClientAccount>,
-    /// Whether the client still waits for its commands. A session over HTTP does not use it.
+    /// The state of the connection.
     pub(crate) presence: Arc<Presence>,
     /// Name and version of the client library, as reported by the client.
     pub(crate) library: Mutex<[Bytes; 2]>,
@@ -58,16 +58,9 @@ pub(crate) struct RespClient {
     pub(crate) is_watching: AtomicBool,
     /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
-    /// Whether the server has closed the connection. Its queued messages and later commands are dropped.
-    is_closed: AtomicBool,
-    /// Whether the connection is broken, so that no reply can arrive. The commands that were received are
-    /// still executed.
-    is_broken: AtomicBool,
     /// Whether [`Self::unless_gone`] is running work for this client. The connection then watches its
     /// socket, so that a reset cancels that work.
     is_computing: AtomicBool,
-    /// Notifies all waiters after `is_closed` or `is_broken` is set.
-    changed: Notify,
     /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
     /// blocked.
     unblocked: watch::Sender<Option<Value>>,
@@ -112,21 +105,7 @@ impl RespClient {
 
     /// Closes the connection once the commands that it is currently executing have finished.
     pub(crate) fn close(&self) {
-        self.is_closed.store(true, Relaxed);
-        self.changed.notify_waiters();
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.load(Relaxed)
-    }
-
-    pub(crate) fn mark_broken(&self) {
-        self.is_broken.store(true, Relaxed);
-        self.changed.notify_waiters();
-    }
-
-    pub(crate) fn is_broken(&self) -> bool {
-        self.is_broken.load(Relaxed)
+        self.presence.record(Ending::Killed);
     }
 
     pub(crate) fn is_computing(&self) -> bool {
@@ -135,7 +114,7 @@ impl RespClient {
 
     /// Returns whether no reply can reach the client any more.
     pub(crate) fn is_gone(&self) -> bool {
-        self.is_closed() || self.is_broken()
+        self.presence.has(Ending::Killed) || self.presence.has(Ending::Broken)
     }
 
     /// Runs work that only produces a reply. Returns `None` as soon as the connection is closed or broken.
@@ -143,26 +122,11 @@ impl RespClient {
         self.is_computing.store(true, Relaxed);
         let result = tokio::select! {
             biased;
-            () = self.until(|| self.is_gone()) => None,
+            () = self.presence.await_any(&[Ending::Killed, Ending::Broken]) => None,
             result = work => Some(result),
         };
         self.is_computing.store(false, Relaxed);
         result
-    }
-
-    async fn until(&self, is_met: impl Fn() -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            if is_met() {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// Waits until the server closes the connection.
-    pub(crate) async fn killed(&self) {
-        self.until(|| self.is_closed()).await;
     }
 
     /// Waits until another client unblocks this connection, and returns the reply for the blocked command.
@@ -262,10 +226,7 @@ impl Clients {
             queued: AtomicI64::new(-1),
             is_watching: AtomicBool::new(false),
             subscriptions: [const { AtomicUsize::new(0) }; 3],
-            is_closed: AtomicBool::new(false),
-            is_broken: AtomicBool::new(false),
             is_computing: AtomicBool::new(false),
-            changed: Notify::new(),
             unblocked: watch::Sender::new(None),
             connected_ms: boot_ms(),
             last_ms: AtomicU64::new(boot_ms().as_ms()),
@@ -288,6 +249,6 @@ impl Clients {
 
     /// Returns every connection that the server has not closed, the oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<RespClient>> {
-        self.open.lock().values().filter(|client| !client.is_closed()).cloned().collect()
+        self.open.lock().values().filter(|client| !client.presence.has(Ending::Killed)).cloned().collect()
     }
 }

@@ -19,7 +19,8 @@ use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::{JsonCommands, JsonReply, KeyEventBatch, RedisCommands};
+use quorate_node::routing::Ending;
+use quorate_node::{JsonCommands, JsonReply, KeyEventBatch, RedisCommands, Requesters};
 use quorate_primitives::blocking;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
@@ -166,7 +167,7 @@ fn only_configures_session(name: &str, arguments: &[Bytes]) -> bool {
 }
 
 async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<JsonReply> {
-    let JsonCommands { caller, mut commands, is_transaction, base64 } = request;
+    let JsonCommands { caller, requesters, mut commands, is_transaction, base64 } = request;
     if let Some(Value::Error(error)) = commands.iter().find_map(rejection) {
         audit_refusal(&shared, &caller, &commands);
         return vec![Err(error)];
@@ -181,7 +182,7 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
         commands.insert(0, command("MULTI"));
         commands.push(command("EXEC"));
     }
-    let Some(out) = execute(shared, caller, &commands).await else {
+    let Some(out) = execute(shared, caller, requesters, &commands).await else {
         return vec![Err(format!("{code} {EVICTED}")); if is_transaction { 1 } else { count }];
     };
     let is_heavy = out.len() > HEAVY_READ_BYTES;
@@ -214,12 +215,18 @@ fn rejection(frame: &Frame) -> Option<Value> {
 }
 
 /// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
-async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
+async fn execute(
+    shared: Arc<RespShared>,
+    caller: Caller,
+    requesters: Requesters,
+    commands: &[Frame],
+) -> Option<BytesMut> {
     let unspecified = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let addr = trace::client().unwrap_or(unspecified);
     let client = shared.clients(ListenerKind::Standalone).register(addr, unspecified);
     let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
     let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
+    session.requesters = requesters;
 
     // Keep errors such as `CLUSTERDOWN`, which the standalone port translates for clients that do not know
     // Redis Cluster.
@@ -238,7 +245,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
         let Some(reserved) = reserved else {
             at += 1;
             // The later commands depend on the refused one, as on a `MULTI` or a `SELECT`.
-            if session.closing {
+            if session.has_quit() {
                 break;
             }
             continue;
@@ -258,7 +265,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
             // drops this future when the client disconnects, which ends the wait.
             Some(blocked) if blocked.awaits_lock_or_lease() => tokio::select! {
                 biased;
-                () = session.client.killed() => {
+                () = session.client.presence.await_any(&[Ending::Killed]) => {
                     blocked.finish_with(Value::err("CLIENT KILL has ended the wait"));
                 }
                 () = blocked.wait(shared.node()?, &shared.blocked) => {}
@@ -270,7 +277,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     }
 
     for _ in at..commands.len() {
-        let reason = if session.closing {
+        let reason = if session.has_quit() {
             "a preceding command was refused".to_owned()
         } else {
             format!(

@@ -13,7 +13,7 @@ use quorate_commands::planners::keys::type_of;
 use quorate_commands::planners::keyspace::{matching, random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
-use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
+use quorate_node::{MemoryUsage, Read, ReadOk, RequestContext, Scan, Scope};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{KEY_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_state::map::ValuePart;
@@ -34,23 +34,23 @@ pub(crate) async fn run(
     let namespace = context.namespace;
     let consistency = session.consistency;
     let scan = |scope| Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
-    let deadline = Instant::now() + node.request_timeout();
+    let request = session.request(node);
 
     let reply = match keyspace {
-        KeyspaceOp::Scan(plan) => page(node, &lister, scan(Scope::All), plan, deadline).await,
+        KeyspaceOp::Scan(plan) => page(node, &lister, scan(Scope::All), plan, request).await,
         KeyspaceOp::Keys(pattern) => list(node, &lister, |scope| keys(node, scan(scope), &pattern)).await,
         KeyspaceOp::Size => {
-            let usage = list(node, &lister, |scope| node.count(scope, deadline)).await;
+            let usage = list(node, &lister, |scope| node.count(scope, request)).await;
             usage.map(|usage| Value::count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
         }
         KeyspaceOp::Random => {
-            let key = list(node, &lister, |scope| node.random_key(namespace, scope, deadline)).await;
+            let key = list(node, &lister, |scope| node.random_key(namespace, scope, request)).await;
             key.map(|key| random_key_reply(key.as_ref()))
         }
-        KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
+        KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, request).await,
         KeyspaceOp::MemoryStats => Ok(memory_stats(node)),
-        KeyspaceOp::Flush => node.flush(Some(namespace), Scope::All, deadline).await.map(|()| Value::OK),
-        KeyspaceOp::FlushAll => node.flush(None, Scope::All, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::Flush => node.flush(Some(namespace), Scope::All, request).await.map(|()| Value::OK),
+        KeyspaceOp::FlushAll => node.flush(None, Scope::All, request).await.map(|()| Value::OK),
     };
     reply.unwrap_or_else(Value::from)
 }
@@ -96,10 +96,10 @@ pub(crate) async fn stored_key_statistic(
     node: &ClusterNode,
     key: &Key,
     statistic: AccessStatistic,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<Value> {
     let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
-    match node.read_many(vec![read], deadline).await.pop().transpose()? {
+    match node.read_many(vec![read], context).await.pop().transpose()? {
         Some(ReadOk { entry: Some(entry), time_ms, .. }) => {
             key_statistic(node, key, statistic, time_ms.ms_since(entry.modified_ms)).await
         }
@@ -131,17 +131,17 @@ async fn page(
     lister: &Lister,
     scan: Scan,
     plan: ScanPlan,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<Value> {
     let consistency = scan.consistency;
     let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
     let listing = lister.begin(node, plan.cursor)?;
     let scan = Scan { scope: listing.scope(), cursor: listing.position, limit: plan.limit, ..scan };
-    let page = node.scan_prefix(scan, &prefix, deadline).await?;
+    let page = node.scan_prefix(scan, &prefix, context).await?;
 
     let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
     if let Some(kind) = plan.kind {
-        keys = filter_by_type(node, keys, &kind, consistency, deadline).await?;
+        keys = filter_by_type(node, keys, &kind, consistency, context).await?;
     }
     Ok(scan_reply(plan.pattern.as_ref(), keys, listing.finish_page(node, page.next)?))
 }
@@ -158,10 +158,10 @@ pub(crate) async fn filter_by_type(
     keys: Vec<Key>,
     kind: &str,
     consistency: Consistency,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<Vec<Key>> {
     let head = |key: &Key| Read::new(key.clone(), consistency, ValuePart::Metadata);
-    let found = node.read_many(keys.iter().map(head).collect(), deadline).await;
+    let found = node.read_many(keys.iter().map(head).collect(), context).await;
     let found = found.into_iter().collect::<Result<Vec<_>>>()?;
     let has_type = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;
     Ok(keys.into_iter().zip(&found).filter(|(_, found)| has_type(found)).map(|(key, _)| key).collect())
@@ -169,11 +169,11 @@ pub(crate) async fn filter_by_type(
 
 /// Returns every matching key. Scans page by page, and fails if the keys do not fit in one reply.
 async fn keys(node: &ClusterNode, mut scan: Scan, pattern: &Glob) -> Result<Value> {
-    let deadline = Instant::now() + REQUEST_TIMEOUT_MAX;
+    let request = RequestContext::internal(Instant::now() + REQUEST_TIMEOUT_MAX);
     let prefix = scan_prefix(pattern);
     let mut matched = Matched::default();
     loop {
-        let page = node.scan_prefix(scan.clone(), &prefix, deadline).await?;
+        let page = node.scan_prefix(scan.clone(), &prefix, request).await?;
         scan.cursor = page.next;
         if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) || scan.cursor == 0 {
             return Ok(matched.into_reply());

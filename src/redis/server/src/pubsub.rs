@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
+use quorate_node::routing::Ending;
 use quorate_node::{KeyEventBatch, KeyEventPosition, KeyNotification};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
@@ -200,7 +201,10 @@ impl Mailbox {
         let queued_bytes = self.bytes.fetch_add(counted, Relaxed) + counted;
         // A closed client gets no further messages, so that it never receives one after a dropped
         // one.
-        if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() || self.client.is_closed() {
+        if queued_bytes > SUBSCRIBER_BYTES_MAX
+            || account.is_evicted()
+            || self.client.presence.has(Ending::Killed)
+        {
             return self.client.close();
         }
 
@@ -742,6 +746,6 @@ mod tests {
         }
 
         // This never returns unless the client was disconnected.
-        client.killed().await;
+        client.presence.await_any(&[Ending::Killed]).await;
     }
 }

@@ -21,12 +21,15 @@ use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
 use quorate_commands::protocol::{Value, encode};
 use quorate_config::{Config, Consistency};
+use quorate_node::routing::Ending;
+use quorate_node::{Node, RequestContext, Requesters};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_runtime::client_memory::MemoryCharge;
 use quorate_runtime::{clock, random};
 use quorate_state::command::Condition;
 use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::admission::Ticket;
+use tokio::time::Instant;
 
 use self::writes::Writes;
 use crate::arguments::{ARGUMENT_BYTES, detach_argument};
@@ -189,6 +192,8 @@ impl QueuedCommands {
 pub(crate) struct Session {
     /// The part of the session state that other connections can see, as in `CLIENT LIST`.
     pub(crate) client: Arc<RespClient>,
+    /// For whom the commands are executed: that client, or the HTTP request that the session serves.
+    pub(crate) requesters: Requesters,
     pub(crate) listener_kind: ListenerKind,
     /// The selected namespace, which Redis clients see as a database.
     pub(crate) namespace: NamespaceId,
@@ -206,8 +211,6 @@ pub(crate) struct Session {
     pub(crate) ticket: Option<Ticket>,
     /// The number of commands that the connection has processed.
     pub(crate) commands: u64,
-    /// Whether the connection closes once its replies are sent.
-    pub(crate) closing: bool,
     /// Set if the current pipeline is refused because it needs a group without a quorum: the error that its
     /// data commands get.
     pub(crate) batch_refusal: Option<Box<Value>>,
@@ -238,6 +241,7 @@ impl Session {
             decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             seed: random::bits64(),
+            requesters: Requesters::of(client.presence.clone()),
             client,
             listener_kind,
             namespace: DEFAULT_NAMESPACE,
@@ -254,7 +258,6 @@ impl Session {
             caller: None,
             ticket: None,
             commands: 0,
-            closing: false,
             batch_refusal: None,
             blocked: None,
             subscriptions: None,
@@ -263,6 +266,11 @@ impl Session {
             run_limits: RunLimits { commands_max: RESP_BATCH_COMMANDS_MAX, has_large_reads: false },
             value_bytes_max: config.value_max,
         }
+    }
+
+    /// Returns the context of a request to the node that begins now.
+    pub(crate) fn request(&self, node: &Node) -> RequestContext<'_> {
+        self.requesters.until(Instant::now() + node.request_timeout())
     }
 
     /// Returns the context of the next commands. `databases` is the number of databases in the cluster.
@@ -284,6 +292,15 @@ impl Session {
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.seed
+    }
+
+    /// Closes the connection after the current command's reply.
+    pub(crate) fn quit(&self) {
+        self.client.presence.record(Ending::Quit);
+    }
+
+    pub(crate) fn has_quit(&self) -> bool {
+        self.client.presence.has(Ending::Quit)
     }
 
     pub(crate) fn select(&mut self, namespace: NamespaceId) {
@@ -326,7 +343,7 @@ impl Session {
             // match replies to commands by position, so the rest of the run gets no replies either.
             tracing::debug!(addr = %self.client.addr, error, "closing a Redis connection: unknown outcome");
             self.replies.mode = ReplyMode::Off;
-            self.closing = true;
+            self.quit();
         } else {
             encode::put(out, errors::as_loading(error).as_ref().unwrap_or(reply), self.protocol);
         }
@@ -442,7 +459,9 @@ impl Session {
     /// Handles a command that was rejected for a transient reason. If later commands depend on it, closes the
     /// connection: otherwise they might run outside their transaction or in the wrong database.
     pub(crate) fn on_transient_rejection(&mut self, entry: Option<&CommandEntry>) {
-        self.closing |= entry.is_some_and(|entry| entry.spec.has(Property::Stateful));
+        if entry.is_some_and(|entry| entry.spec.has(Property::Stateful)) {
+            self.quit();
+        }
     }
 
     /// Publishes the number of queued commands, which `CLIENT LIST` shows.

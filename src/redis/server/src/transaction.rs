@@ -34,7 +34,6 @@ use quorate_runtime::{clock, random};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
-use tokio::time::Instant;
 
 use crate::audit::{Action, RequestAudit};
 use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
@@ -114,7 +113,7 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
 
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let reads = keys.iter().map(read).collect();
-    let found = call.node.read_many(reads, Instant::now() + call.node.request_timeout()).await;
+    let found = call.node.read_many(reads, call.session.request(call.node)).await;
 
     let mut failed = Ok(());
     for (key, found) in keys.into_iter().zip(found) {
@@ -466,8 +465,8 @@ async fn apply(
         if is_tracking { txn.commands.iter().map(first_key).collect() } else { Vec::new() };
     check_slots(call.session, &txn)?;
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
-    let deadline = Instant::now() + call.node.request_timeout();
-    let (done, publication) = commit_order::write(call.node, txn, None, None, has_messages, deadline).await?;
+    let request = call.session.request(call.node);
+    let (done, publication) = commit_order::write(call.node, txn, None, None, has_messages, request).await?;
     match done.reply {
         Reply::Many(replies) => {
             if let Some(tracking) = &mut call.session.tracking {

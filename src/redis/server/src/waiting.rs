@@ -10,7 +10,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::planners::cache::fill_reply;
 use quorate_commands::protocol::Value;
-use quorate_node::{FillAttempt, FillLease, FillOptions, LockResult, QueuedRequest, ReadOk};
+use quorate_node::{FillAttempt, FillLease, FillOptions, LockResult, QueuedRequest, ReadOk, RequestContext};
 use quorate_primitives::outcome::Outcome;
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ pub(crate) async fn attempt(
 ) -> Option<Value> {
     let wait = *plan.wait_mut();
     let wait_until = Instant::now() + wait;
-    let deadline = Instant::now() + node.request_timeout();
+    let request = session.request(node);
 
     let attempted = match plan {
         // The client has left, so block without an attempt. The connection then closes, which also skips
@@ -44,9 +44,9 @@ pub(crate) async fn attempt(
         _ if !wait.is_zero() && session.client.is_gone() => Ok(Attempted::Wait(Awaited::NextAttempt)),
         WaitPlan::Lock(acquire, _) => {
             let queued = previous.and_then(BlockedCommand::into_queued_request);
-            attempt_lock(node, AcquireLock { waits: !wait.is_zero(), ..acquire }, queued, deadline).await
+            attempt_lock(node, AcquireLock { waits: !wait.is_zero(), ..acquire }, queued, request).await
         }
-        WaitPlan::Fill(fill) => attempt_fill(node, fill, found, wait_until, deadline).await,
+        WaitPlan::Fill(fill) => attempt_fill(node, fill, found, wait_until, request).await,
     };
 
     let awaited = match attempted {
@@ -56,7 +56,7 @@ pub(crate) async fn attempt(
         // again, because the outage may end within that time.
         Err(error)
             if error.outcome != Some(Outcome::Unknown)
-                && (deadline..wait_until).contains(&Instant::now()) =>
+                && (request.deadline..wait_until).contains(&Instant::now()) =>
         {
             Awaited::NextAttempt
         }
@@ -71,11 +71,11 @@ async fn attempt_lock(
     node: &ClusterNode,
     acquire: AcquireLock,
     queued: Option<Box<QueuedRequest>>,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<Attempted> {
     let locks = node.locks();
 
-    Ok(match locks.try_acquire(acquire.clone(), deadline).await? {
+    Ok(match locks.try_acquire(acquire.clone(), context).await? {
         LockResult::Acquired(lock) => Attempted::Reply(Value::count(lock.fence)),
         _ if !acquire.waits => Attempted::Reply(Value::Null),
         _ => {
@@ -89,12 +89,12 @@ async fn attempt_fill(
     FillPlan { key, lease_ttl, refresh, .. }: FillPlan,
     found: Option<ReadOk>,
     wait_until: Instant,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<Attempted> {
     // The lease gets an empty owner, because only a node that fetches a value itself records its id there.
     let options = FillOptions { lease_ttl, wait_until, refresh };
     let FillAttempt { found, lease, waiter } =
-        node.fill_leases().try_fill("", &key, found, options, deadline).await?;
+        node.fill_leases().try_fill("", &key, found, options, context).await?;
     if let Some(waiter) = waiter {
         return Ok(Attempted::Wait(Awaited::FillLease(key, waiter)));
     }
@@ -103,23 +103,22 @@ async fn attempt_fill(
 }
 
 /// Executes fills that do not wait, of distinct keys in one group. Returns the replies to at least the first.
-pub(crate) async fn fill_series(node: &ClusterNode, fills: Vec<FillPlan>) -> Vec<Value> {
+pub(crate) async fn fill_series(node: &ClusterNode, session: &Session, fills: Vec<FillPlan>) -> Vec<Value> {
     let wait_until = Instant::now();
     let with_options =
         |FillPlan { key, lease_ttl, refresh, .. }| (key, FillOptions { lease_ttl, wait_until, refresh });
     let fills: Vec<_> = fills.into_iter().map(with_options).collect();
-    let deadline = || Instant::now() + node.request_timeout();
 
     let mut results = Vec::new();
     if fills.len() > 1 {
-        let together = node.fill_leases().try_fill_all(&fills, deadline()).await;
+        let together = node.fill_leases().try_fill_all(&fills, session.request(node)).await;
         results = together.unwrap_or_else(|error| vec![Err(error); fills.len()]);
     }
 
     // Another transaction would probably be refused too.
     if results.is_empty() {
         for (key, options) in &fills {
-            let attempt = node.fill_leases().try_fill("", key, None, *options, deadline()).await;
+            let attempt = node.fill_leases().try_fill("", key, None, *options, session.request(node)).await;
             results.push(attempt.map(|attempt| (attempt.found, attempt.lease)));
             if results.last().is_some_and(Result::is_err) {
                 break;

@@ -11,7 +11,7 @@ mod slow_log;
 mod span;
 
 pub use request_stats::{
-    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, client, current_trace, end_request,
+    AccessKind, Protocol, RequestStats, RequestTimings, TraceContext, client, current_trace, end_request,
     protocol, record, record_access, scope, set_trace, with_context,
 };
 pub use slow_log::{LoggedKey, SlowLog, SlowLogEntry, SlowRequest};

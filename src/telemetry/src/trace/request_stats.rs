@@ -117,8 +117,9 @@ impl RequestStats {
 
 /// The task-local context of a request.
 #[derive(Debug)]
-pub struct RequestContext {
-    protocol: Protocol,
+pub struct TraceContext {
+    /// `None` for work that requests of any protocol share.
+    protocol: Option<Protocol>,
     trace: Option<Arc<RequestTrace>>,
     stats: RequestStats,
     /// The request's first key. The outer `Option` is `None` unless the protocol adapter has enabled
@@ -127,10 +128,10 @@ pub struct RequestContext {
     client: Option<SocketAddr>,
 }
 
-impl RequestContext {
+impl TraceContext {
     /// Creates a context. `trace` is the request's trace, if any. `capture_key` enables recording of the
     /// first key.
-    pub fn new(protocol: Protocol, trace: Option<Arc<RequestTrace>>, capture_key: bool) -> Self {
+    pub fn new(protocol: Option<Protocol>, trace: Option<Arc<RequestTrace>>, capture_key: bool) -> Self {
         Self {
             protocol,
             trace,
@@ -149,18 +150,18 @@ impl RequestContext {
 tokio::task_local! {
     /// The context of the current request. It is boxed, because tokio moves a task-local value twice for
     /// each poll.
-    static REQUEST: Box<RefCell<RequestContext>>;
+    static REQUEST: Box<RefCell<TraceContext>>;
 }
 
 #[inline(always)]
-fn with_request<T>(use_request: impl FnOnce(&mut RequestContext) -> T) -> Option<T> {
+fn with_request<T>(use_request: impl FnOnce(&mut TraceContext) -> T) -> Option<T> {
     REQUEST.try_with(|request| use_request(&mut request.borrow_mut())).ok()
 }
 
 /// Runs `work` in the context of `request`. Returns its output, the recorded statistics, and the first key if
 /// it was captured.
 pub async fn with_context<F: Future>(
-    request: RequestContext,
+    request: TraceContext,
     work: F,
 ) -> (F::Output, RequestStats, Option<LoggedKey>) {
     let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
@@ -174,7 +175,7 @@ pub async fn with_context<F: Future>(
 /// Runs `work` in one context that serves many requests, one after the other, such as those of a
 /// connection. `work` must call [`end_request`] after each.
 pub fn scope<F: Future>(protocol: Protocol, work: F) -> impl Future<Output = F::Output> {
-    REQUEST.scope(Box::new(RefCell::new(RequestContext::new(protocol, None, false))), work)
+    REQUEST.scope(Box::new(RefCell::new(TraceContext::new(Some(protocol), None, false))), work)
 }
 
 /// Sets the trace of the next request in a [`scope`].
@@ -211,7 +212,7 @@ pub fn record_access(kind: AccessKind, keys: usize, first: Option<&Key>) {
 /// Returns the protocol of the current request.
 #[inline]
 pub fn protocol() -> Option<Protocol> {
-    with_request(|request| request.protocol)
+    with_request(|request| request.protocol).flatten()
 }
 
 /// Returns the address of the client that sent the current request, if its context has it.
@@ -242,7 +243,7 @@ mod tests {
             tokio::spawn(async { record(|stats| stats.group = Some(3)) }).await.unwrap();
             (protocol(), protocol().is_some())
         };
-        let request = RequestContext::new(Protocol::Resp, None, false);
+        let request = TraceContext::new(Some(Protocol::Resp), None, false);
         let (done, stats, key) = with_context(request, work).await;
         assert_eq!(done, (Some(Protocol::Resp), true));
         let times = RequestTimings { read_index: MS, ..RequestTimings::default() };
@@ -267,7 +268,7 @@ mod tests {
                 record_access(AccessKind::Read, 1, Some(&Key::new(2, b"second").unwrap()));
             };
             assert_eq!(
-                with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2,
+                with_context(TraceContext::new(Some(Protocol::Http), None, keeps), work).await.2,
                 expected
             );
         }

@@ -97,10 +97,10 @@ impl Stream {
 
     /// Returns whether [`Self::closed`] would complete. It queries the kernel, because the runtime may not
     /// have seen the event yet.
-    pub fn has_closed(&self) -> bool {
+    pub fn has_closed(&mut self) -> bool {
         #[cfg(feature = "simulation")]
         if matches!(self, Self::Simulated(_)) {
-            return false;
+            return self.try_write(&[]).is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe);
         }
 
         // A reset is reported whatever the flags are.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_node::Scope;
+use quorate_node::{RequestContext, Scope};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -57,7 +57,11 @@ impl Flushes {
         machine.spawn(move |node| {
             unfinished.fetch_add(1, Ordering::Relaxed);
             async move {
-                if node.flush(None, Scope::All, Instant::now() + COPY_TIMEOUT).await.is_ok() {
+                if node
+                    .flush(None, Scope::All, RequestContext::internal(Instant::now() + COPY_TIMEOUT))
+                    .await
+                    .is_ok()
+                {
                     unfinished.fetch_sub(1, Ordering::Relaxed);
                 }
             }

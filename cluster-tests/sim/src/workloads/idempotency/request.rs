@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, Outcome, Result};
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
-use quorate_node::{Acknowledge, Fence, LockWait, WriteOk};
+use quorate_node::{Acknowledge, Fence, LockWait, RequestContext, WriteOk};
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{Command, Guarded, LockValue, Rejection, Reply};
 use tokio::time::{Instant, sleep};
@@ -102,9 +102,15 @@ impl Request {
         };
         write.record(match write.command {
             Command::AcquireLock(_) => {
-                node.locks().acquire(copy, LockWait::until(Instant::now() + LOCK_WAIT), deadline).await
+                node.locks()
+                    .acquire(
+                        copy,
+                        LockWait::until(Instant::now() + LOCK_WAIT),
+                        RequestContext::internal(deadline),
+                    )
+                    .await
             }
-            _ => node.write(copy, deadline).await,
+            _ => node.write(copy, RequestContext::internal(deadline)).await,
         });
     }
 
@@ -139,8 +145,12 @@ impl Request {
         sleep(Duration::from_millis(deviation.stall_ms)).await;
 
         let deadline = Instant::now() + COPY_TIMEOUT;
-        let mut result = node.requests().write(&command, Acknowledge::AfterCommit, deadline).await;
-        node.unwrap_results(&[command], slice::from_mut(&mut result), deadline).await;
+        let mut result = node
+            .requests()
+            .write(&command, Acknowledge::AfterCommit, RequestContext::internal(deadline))
+            .await;
+        node.unwrap_results(&[command], slice::from_mut(&mut result), RequestContext::internal(deadline))
+            .await;
         result
     }
 

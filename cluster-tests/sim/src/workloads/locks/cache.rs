@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;
 use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
-use quorate_node::Scope;
+use quorate_node::{RequestContext, Requesters, Scope};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Invalidation, Set};
 use rand::RngExt;
@@ -85,7 +85,8 @@ impl Cache {
             let (settings, is_configured) = (self.settings.clone(), self.is_configured.clone());
             machine.spawn(move |node| async move {
                 let name = namespace.to_string();
-                let changed = node.namespaces().change(&name, |own| *own = settings.clone()).await;
+                let changed =
+                    node.namespaces().change(Requesters::NONE, &name, |own| *own = settings.clone()).await;
                 is_configured.fetch_or(changed.is_ok(), Ordering::Relaxed);
             });
         }
@@ -94,7 +95,7 @@ impl Cache {
             self.next_write_ns = now_ns + self.random.random_range(0..=WRITE_INTERVAL_NS_MAX);
             let sets: Vec<Command> = (0..BATCH_KEYS).map(|_| self.set()).collect();
             machine.spawn(move |node| async move {
-                node.write_many(&sets, Instant::now() + REQUEST_TIMEOUT).await;
+                node.write_many(&sets, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT)).await;
             });
         }
 
@@ -125,7 +126,13 @@ impl Cache {
 async fn clear(node: &ClusterNode, namespace: NamespaceId, prefix: Option<&'static str>) {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let _ = match prefix {
-        Some(prefix) => node.invalidate(vec![Invalidation::Prefix(namespace, prefix.into())], deadline).await,
-        None => node.flush(Some(namespace), Scope::All, deadline).await,
+        Some(prefix) => {
+            node.invalidate(
+                vec![Invalidation::Prefix(namespace, prefix.into())],
+                RequestContext::internal(deadline),
+            )
+            .await
+        }
+        None => node.flush(Some(namespace), Scope::All, RequestContext::internal(deadline)).await,
     };
 }

@@ -6,7 +6,7 @@
 
 use quorate_cluster::ClusterNode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::Read;
+use quorate_node::{Read, RequestContext};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Delete, LockValue, Reply};
@@ -133,7 +133,12 @@ impl Progress {
 async fn probe(node: &ClusterNode, lock: Key, neighbour: Option<Key>) -> Option<Probed> {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     if let Some(key) = neighbour {
-        let written = node.write(Command::Delete(Delete { key, condition: Condition::None }), deadline).await;
+        let written = node
+            .write(
+                Command::Delete(Delete { key, condition: Condition::None }),
+                RequestContext::internal(deadline),
+            )
+            .await;
         written.ok().filter(|written| matches!(written.reply, Reply::Deleted { .. }))?;
     }
 
@@ -143,7 +148,7 @@ async fn probe(node: &ClusterNode, lock: Key, neighbour: Option<Key>) -> Option<
         max_staleness: None,
         part: ValuePart::Full,
     };
-    let found = node.read_many(vec![read], deadline).await.pop()?.ok()?;
+    let found = node.read_many(vec![read], RequestContext::internal(deadline)).await.pop()?.ok()?;
     let lock = found.entry.map(|entry| LockValue::parse(&entry.value)).transpose().ok()?;
     Some(Probed { group: found.group, owner: lock.map(|lock| lock.owner) })
 }

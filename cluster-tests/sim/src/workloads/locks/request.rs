@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::idempotency::{IdempotencyKey, RecordScope};
 use quorate_cluster::ClusterNode;
-use quorate_node::{LockResult, LockWait, Write, was_released};
+use quorate_node::{LockResult, LockWait, RequestContext, Write, was_released};
 use quorate_primitives::key::Key;
 use quorate_primitives::time::ClusterTime;
 use quorate_state::command::{AcquireLock, Command, ReleaseLock};
@@ -48,21 +48,33 @@ impl Call {
         let write =
             Write { idempotency: Some(name.request(scope, b"")), ..Command::AcquireLock(acquire).into() };
         let wait = LockWait { until: Instant::now() + self.wait, keeps_place: self.keeps_place };
-        node.locks().acquire(write, wait, wait.until + REQUEST_TIMEOUT).await.and_then(LockResult::of).ok()
+        node.locks()
+            .acquire(write, wait, RequestContext::internal(wait.until + REQUEST_TIMEOUT))
+            .await
+            .and_then(LockResult::of)
+            .ok()
     }
 }
 
 /// Releases a lock, or gives up a place. Returns whether the owner may have had the lock.
 pub(super) async fn release(node: &ClusterNode, key: Key, owner: String) -> bool {
     let release = Command::ReleaseLock(ReleaseLock { key, owner });
-    node.write(release, Instant::now() + REQUEST_TIMEOUT).await.and_then(was_released).unwrap_or(true)
+    node.write(release, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+        .await
+        .and_then(was_released)
+        .unwrap_or(true)
 }
 
 /// Takes a place, and keeps the request open for `stall` after it is woken, but makes no attempt. The leader
 /// cannot distinguish that from a paused node, although the cluster is healthy.
 pub(super) async fn wait_stalled(node: &ClusterNode, key: Key, owner: String, stall: Duration) {
     let queued = node.locks().queued_request(&AcquireLock::new(key, owner, TTL_MS));
-    if node.locks().await_chance(&queued, Instant::now() + REQUEST_TIMEOUT).await.is_ok() {
+    if node
+        .locks()
+        .await_chance(&queued, RequestContext::internal(Instant::now() + REQUEST_TIMEOUT))
+        .await
+        .is_ok()
+    {
         sleep(stall).await;
     }
 }

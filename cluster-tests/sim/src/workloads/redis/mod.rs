@@ -25,6 +25,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_checker::pubsub::Subscription;
 use quorate_config::namespace::EvictionPolicy;
+use quorate_node::Requesters;
 use quorate_test_resp::Value;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -208,7 +209,7 @@ impl RedisWorkload {
             server
                 .node
                 .namespaces()
-                .change("default", |own| own.memory_max_bytes = bytes)
+                .change(Requesters::NONE, "default", |own| own.memory_max_bytes = bytes)
                 .await
                 .ok()
                 .map(drop)
@@ -221,7 +222,13 @@ impl RedisWorkload {
         let policy = policies.choose(&mut self.random).copied();
         self.retry(sim, "the second policy is set", |server| async move {
             let name = SECOND_DATABASE.to_string();
-            server.node.namespaces().change(&name, |own| own.eviction = policy).await.ok().map(drop)
+            server
+                .node
+                .namespaces()
+                .change(Requesters::NONE, &name, |own| own.eviction = policy)
+                .await
+                .ok()
+                .map(drop)
         })
     }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use quorate_api::error::Result;
 use quorate_checker::history::{Consistency, Input};
 use quorate_cluster::ClusterNode;
+use quorate_node::RequestContext;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Incr, Txn};
 use tokio::time::Instant;
@@ -59,7 +60,7 @@ fn contend(sim: &mut Simulation, has_conditions: bool) -> Result<(), Violation> 
     let reads = reads.iter().map(|name| read(name, &Input::Get(Consistency::Linearizable))).collect();
     let read_results = results.clone();
     sim.cluster.machines[&nodes[0]].spawn(|node| async move {
-        let found = node.read_many(reads, Instant::now() + TIMEOUT).await;
+        let found = node.read_many(reads, RequestContext::internal(Instant::now() + TIMEOUT)).await;
         has_read.store(true, Ordering::Relaxed);
         read_results.lock().push(found.into_iter().try_for_each(|found| found.map(drop)));
     });
@@ -83,7 +84,7 @@ async fn increment_until(
     let watched = if has_conditions { vec![(keys[0].clone(), Condition::Present)] } else { Vec::new() };
     let txn = Txn::new(watched, keys.into_iter().map(increment).collect());
     while !is_done.load(Ordering::Relaxed) {
-        node.commit(txn.clone(), None, None, Instant::now() + TIMEOUT).await?;
+        node.commit(txn.clone(), None, None, RequestContext::internal(Instant::now() + TIMEOUT)).await?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
+use quorate_node::RequestContext;
 use quorate_state::command::Txn;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ pub(crate) fn check_entry_count(sim: &mut Simulation) -> Result<(), Violation> {
 
 async fn commit_repeatedly(node: &ClusterNode, txn: Txn) -> Result<()> {
     for _ in 0..COMMITS {
-        node.commit(txn.clone(), None, None, Instant::now() + TIMEOUT).await?;
+        node.commit(txn.clone(), None, None, RequestContext::internal(Instant::now() + TIMEOUT)).await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
+use quorate_node::RequestContext;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use quorate_state::command::{
@@ -96,7 +97,8 @@ async fn write(
     command: Command,
     deadline: Instant,
 ) -> Result<Option<Rejection>, (Outcome, String)> {
-    match node.write(command, deadline).await.map_err(|error| failed(&error))?.reply {
+    match node.write(command, RequestContext::internal(deadline)).await.map_err(|error| failed(&error))?.reply
+    {
         Reply::Rejected(rejection) => Ok(Some(rejection)),
         _ => Ok(None),
     }
@@ -126,7 +128,7 @@ async fn read_copy(
     let elements = read_list(node, renamed, is_string(list), deadline).await;
     // The deletion only keeps the groups small, so its failure is harmless.
     let delete = Command::Delete(Delete { key: key(renamed), condition: Condition::None });
-    let _ = node.write(delete, deadline).await;
+    let _ = node.write(delete, RequestContext::internal(deadline)).await;
     elements
 }
 
@@ -140,7 +142,10 @@ async fn read_list(
     if !is_string {
         request.part = ValuePart::Call(call("lrange", vec!["0".into(), "-1".into()]));
     }
-    let found = node.read(request, deadline).await.map_err(|error| (Outcome::Fail, error.to_string()))?;
+    let found = node
+        .read(request, RequestContext::internal(deadline))
+        .await
+        .map_err(|error| (Outcome::Fail, error.to_string()))?;
     let Some(entry) = found.entry else { return Ok(Vec::new()) };
     if is_string {
         return Ok(entry.value.split_inclusive(|&byte| byte == b',').map(parse).collect());

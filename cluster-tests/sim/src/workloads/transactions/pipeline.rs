@@ -7,7 +7,7 @@ use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
 use quorate_node::Order;
-use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_node::{Read, ReadOk, RequestContext, WriteOk};
 use quorate_state::command::{Command, Reply, Txn};
 use tokio::time::Instant;
 
@@ -27,7 +27,8 @@ pub(super) async fn execute(
     let reads: Option<Vec<Read>> = commands.iter().map(|operations| as_read(operations)).collect();
     let results: Vec<TxnResult> = match reads {
         Some(reads) => {
-            let found = node.read_pipeline(&reads, commands.len(), deadline).await.results;
+            let found =
+                node.read_pipeline(&reads, commands.len(), RequestContext::internal(deadline)).await.results;
             commands.iter().zip(found).map(|(operations, found)| read_result(operations, found)).collect()
         }
         None => {

@@ -10,7 +10,7 @@ use quorate_api::error::{Error, Result};
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
-use quorate_node::{Delegation, Latches, ReadOk, WriteOk};
+use quorate_node::{Delegation, Latches, ReadOk, RequestContext, WriteOk};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::{
     Append, BitOp, BitOperator, Branch, Command, Condition, Content, Get, Reply, Txn,
@@ -157,7 +157,11 @@ async fn consistent_read(
     deadline: Instant,
 ) -> TxnResult {
     let reads: Vec<_> = keys.iter().map(|key| read(key, &Input::Get(consistency))).collect();
-    let found = node.read_consistent(&reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+    let found = node
+        .read_consistent(&reads, RequestContext::internal(deadline))
+        .await
+        .into_iter()
+        .collect::<Result<Vec<ReadOk>>>();
     let found = found.map_err(|error| (Outcome::Fail, error.to_string()))?;
     let seen = |(key, found): (&String, ReadOk)| SeenList {
         key: key.clone(),
@@ -202,7 +206,7 @@ async fn commit(
         watched.iter().map(|seen| (key(&seen.key), seen.unchanged)).collect(),
         operations.iter().map(command).collect(),
     );
-    let written = node.commit(txn, latches, None, deadline).await;
+    let written = node.commit(txn, latches, None, RequestContext::internal(deadline)).await;
     to_response(watched, operations, &replies_of(written)?)
 }
 
@@ -225,7 +229,12 @@ async fn read_branch(
         otherwise: otherwise.iter().map(command).collect(),
     };
 
-    match node.write(Command::Branch(branch), deadline).await.map_err(|error| failed(&error))?.reply {
+    match node
+        .write(Command::Branch(branch), RequestContext::internal(deadline))
+        .await
+        .map_err(|error| failed(&error))?
+        .reply
+    {
         Reply::Branched { succeeded: true, replies } => to_response(compared, &then, &replies),
         Reply::Branched { replies, .. } => to_response(&[], &otherwise, &replies),
         Reply::Rejected(rejection) => Err((Outcome::Fail, rejection.to_string())),
@@ -253,7 +262,8 @@ async fn delegated(
         sleep(delay).await;
         proposal.recover(deadline).await
     };
-    match join(node.commit(txn, None, Some(delegation), deadline), recover).await.1 {
+    match join(node.commit(txn, None, Some(delegation), RequestContext::internal(deadline)), recover).await.1
+    {
         // The sender has no replies, so it knows only its appends.
         Ok(Some(_)) => Ok(TxnResponse::unsuccessful(operations, Outcome::Ok, String::new())),
         Ok(None) => Err((Outcome::Fail, "fenced".to_owned())),
@@ -279,7 +289,7 @@ async fn copied(node: &ClusterNode, operations: &[ListOperation], deadline: Inst
     }
     let copy_count = copies.len();
     let txn = Txn::new(Vec::new(), [copies, commands].concat());
-    let replies = replies_of(node.write(Command::Txn(txn), deadline).await)?;
+    let replies = replies_of(node.write(Command::Txn(txn), RequestContext::internal(deadline)).await)?;
     to_response(&[], operations, replies.get(copy_count..).ok_or_else(unexpected)?)
 }
 

@@ -45,7 +45,7 @@ use crate::requests::Requests;
 use crate::routing::{Attempt, attempt_of};
 use crate::rpc::{Declined, Forwarded, GroupRead};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
-use crate::{ReadOk, rpc};
+use crate::{ReadOk, RequestContext, rpc};
 
 /// The first byte of a part, which distinguishes it from a list of states.
 const PART_FORMAT: u8 = 2;
@@ -317,9 +317,9 @@ impl Mirror<'_> {
         namespace: &str,
         key: &Bytes,
         deleted: Option<KnownDeletion>,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<MirroredParts> {
-        let namespaces = self.namespace_ids(namespace).await?;
+        let namespaces = self.namespace_ids(namespace, context.requesters).await?;
         let requests = self.node.inner.requests.clone();
         let stamp_key = in_namespace(namespaces.stamps, key)?;
         let group = requests.router.group_of(stamp_key.slot())?;
@@ -331,9 +331,9 @@ impl Mirror<'_> {
             deleted,
             cluster: self.own_cluster()?.to_vec(),
         };
-        let attempt = |node| requests.try_start_transfer(node, start.clone(), deadline);
-        let (view, part) = requests.router.until_done(group, deadline, attempt).await?;
-        self.node.namespaces().confirm(&start.key, deadline).await?;
+        let attempt = |node| requests.try_start_transfer(node, start.clone(), context.deadline);
+        let (view, part) = requests.router.until_done(group, context.deadline, attempt).await?;
+        self.node.namespaces().confirm(&start.key, context).await?;
         let (first, has_more) = decode_part(part);
         Ok(MirroredParts { requests, view, first: Some(first).filter(|part| !part.is_empty()), has_more })
     }
@@ -348,28 +348,27 @@ impl Mirror<'_> {
         namespace: &str,
         from: &Bytes,
         part: Bytes,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<MergeCounts> {
         let ReceivedPart { id, sequence, value_bytes, key, state, chunks } =
             ReceivedPart::read(Decoder::new(part)).map_err(malformed)?;
         // If the state does not outrank the local one, its value is not needed. Otherwise two clusters that
         // mirror each other would send every value back in full.
-        if sequence == 0 && !self.would_take(namespace, from, &key, &state, deadline).await? {
-            return self.merge(namespace, from, vec![(key, state)], deadline).await;
+        if sequence == 0 && !self.would_take(namespace, from, &key, &state, context).await? {
+            return self.merge(namespace, from, vec![(key, state)], context).await;
         }
         let requests = &self.node.inner.requests;
-        let own_key = in_namespace(self.node.namespace(namespace)?, &key)?;
+        let own_key = in_namespace(self.node.namespace(namespace, context.requesters)?, &key)?;
         let start = requests.writer.imported_start(own_key.namespace(), value_bytes);
         let mut staged =
             requests.writer.resume_staging(requests.router.group_of(own_key.slot())?, start, id, sequence);
-        let mut deadline = Deadline::new(deadline, self.node.request_timeout());
-        requests.writer.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
-        let deadline = deadline.at();
+        let mut deadline = Deadline::new(context.deadline, self.node.request_timeout());
+        requests.writer.stage_chunks(&mut staged, &chunks, &mut deadline, context.requesters).await?;
         if !chunks.last().is_some_and(|chunk| is_last(chunk)) {
             staged.keep();
             return Ok(MergeCounts::default());
         }
-        self.merge(namespace, from, vec![(key, state)], deadline).await
+        self.merge(namespace, from, vec![(key, state)], context.until(deadline.at())).await
     }
 
     async fn would_take(
@@ -378,11 +377,11 @@ impl Mirror<'_> {
         from: &Bytes,
         key: &Bytes,
         state: &MirroredState,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<bool> {
-        let namespaces = self.namespace_ids(namespace).await?;
+        let namespaces = self.namespace_ids(namespace, context.requesters).await?;
         let found =
-            self.read_with_stamps(std::iter::once(key), namespaces, ValuePart::Metadata, deadline).await?;
+            self.read_with_stamps(std::iter::once(key), namespaces, ValuePart::Metadata, context).await?;
         let found = found.into_iter().collect::<Result<Vec<ReadOk>>>()?;
         let [entry, stamp] = &found[..] else { return Err(no_result()) };
         let step = decide(&EntryAndStamp { entry, stamp }, state, &self.own_cluster()?, from);

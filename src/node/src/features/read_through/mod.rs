@@ -39,7 +39,7 @@ use crate::limits::{
     CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, LOADED_TTL_MS, READ_BATCH_BYTES_MAX,
 };
 use crate::metadata::ClusterMetadata;
-use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, WriteOk};
+use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, RequestContext, WriteOk};
 
 /// The result of loading one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,11 +197,15 @@ impl ReadThrough<'_> {
     ///
     /// # Errors
     /// `origin-failed` if the origin did not establish whether the key exists.
-    pub fn load<'a>(&'a self, keys: &'a [Key], deadline: Instant) -> BoxFuture<'a, Vec<Result<LoadedKey>>> {
+    pub fn load<'a>(
+        &'a self,
+        keys: &'a [Key],
+        context: RequestContext<'a>,
+    ) -> BoxFuture<'a, Vec<Result<LoadedKey>>> {
         Box::pin(async move {
             // Uncached values stay in memory until the reply is sent.
             let uncached_bytes = AtomicUsize::new(0);
-            join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, deadline))).await
+            join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, context))).await
         })
     }
 
@@ -211,9 +215,9 @@ impl ReadThrough<'_> {
         &self,
         key: &Key,
         uncached_bytes: &AtomicUsize,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<LoadedKey> {
-        let loaded = self.load_one(key, deadline).await?;
+        let loaded = self.load_one(key, context).await?;
         if let LoadedKey::Uncached(value, _) | LoadedKey::Bypassed(Some((value, _))) = &loaded
             && uncached_bytes.fetch_add(value.len(), Relaxed) >= READ_BATCH_BYTES_MAX
         {
@@ -225,11 +229,11 @@ impl ReadThrough<'_> {
         Ok(loaded)
     }
 
-    async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
+    async fn load_one(&self, key: &Key, context: RequestContext<'_>) -> Result<LoadedKey> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
         let loader = self.loaders.with(key.namespace(), settings);
-        match self.load_into_cache(loader.clone(), key, deadline).await {
-            Err(error) if is_full(&error) => self.fetch_uncached(&loader, key, deadline).await,
+        match self.load_into_cache(loader.clone(), key, context).await {
+            Err(error) if is_full(&error) => self.fetch_uncached(&loader, key, context.deadline).await,
             Err(error) if loader.bypasses(&error) => {
                 loader.check_breaker(key)?;
                 Ok(LoadedKey::Bypassed(self.fetch(&loader, key).await?.value))
@@ -238,11 +242,19 @@ impl ReadThrough<'_> {
         }
     }
 
-    async fn load_into_cache(&self, loader: Arc<Loader>, key: &Key, deadline: Instant) -> Result<LoadedKey> {
+    async fn load_into_cache(
+        &self,
+        loader: Arc<Loader>,
+        key: &Key,
+        context: RequestContext<'_>,
+    ) -> Result<LoadedKey> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
-        let read_by =
-            if loader.settings.fail_open { deadline.min(Instant::now() + FAIL_OPEN_AFTER) } else { deadline };
-        let found = self.node.read(read, read_by).await?;
+        let read_by = if loader.settings.fail_open {
+            context.deadline.min(Instant::now() + FAIL_OPEN_AFTER)
+        } else {
+            context.deadline
+        };
+        let found = self.node.read(read, context.until(read_by)).await?;
 
         if let Err(refused) = loader.check_breaker(key) {
             return if found.entry.is_some() { Ok(LoadedKey::Unchanged) } else { Err(refused) };
@@ -250,7 +262,7 @@ impl ReadThrough<'_> {
 
         let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
         let refresh = refresh_window(&loader.settings, &found);
-        let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
+        let options = FillOptions { lease_ttl, wait_until: context.deadline, refresh };
         let mut first_read = Some(found);
 
         // With this node's id as the owner, waiting readers can revoke the lease if this node fails.
@@ -260,7 +272,7 @@ impl ReadThrough<'_> {
             let (found, lease) = self
                 .node
                 .fill_leases()
-                .fill_unless_fresh(&owner, key, first_read.take(), options, deadline)
+                .fill_unless_fresh(&owner, key, first_read.take(), options, context)
                 .await?;
             match lease {
                 FillLease::Granted(token) => {
@@ -268,7 +280,7 @@ impl ReadThrough<'_> {
                     // namespace settings. This node's settings are therefore current now, and may name
                     // another origin than before, or none.
                     let Some(settings) = self.loader_of(key.namespace()) else {
-                        let _ = self.node.fill_leases().renew(key, token, Duration::ZERO, deadline).await;
+                        let _ = self.node.fill_leases().renew(key, token, Duration::ZERO, context).await;
                         return Ok(LoadedKey::Unchanged);
                     };
                     let loader = self.loaders.with(key.namespace(), settings);
@@ -283,15 +295,15 @@ impl ReadThrough<'_> {
                         return Ok(LoadedKey::Unchanged);
                     }
 
-                    let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
+                    let fetched = timeout_at(context.deadline, fetched).await.ok().and_then(Result::ok);
                     return fetched.unwrap_or_else(|| Err(failed("the origin timed out")));
                 }
                 FillLease::Busy if found.entry.is_none() => {
-                    if Instant::now() >= deadline {
+                    if Instant::now() >= context.deadline {
                         return Err(failed("timed out waiting for another reader's fetch"));
                     }
-                    if self.node.fill_leases().is_uncacheable(key, deadline).await? {
-                        return self.fetch_uncached(&loader, key, deadline).await;
+                    if self.node.fill_leases().is_uncacheable(key, context).await? {
+                        return self.fetch_uncached(&loader, key, context.deadline).await;
                     }
                 }
                 FillLease::NotNeeded | FillLease::Busy => return Ok(LoadedKey::Unchanged),
@@ -346,27 +358,27 @@ impl ReadThrough<'_> {
     async fn fill(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<LoadedKey> {
         let leases = self.node.fill_leases();
         let fetched = self.fetch(loader, key).await;
-        let deadline = Instant::now() + LOAD_WRITE_WITHIN;
+        let context = RequestContext::internal(Instant::now() + LOAD_WRITE_WITHIN);
         let OriginResponse { value, expiry } = match fetched {
             Ok(response) => response,
             Err(error) => {
                 // Let the waiters proceed. If the release fails, they wait until the lease expires.
-                let _ = leases.renew(key, token, Duration::ZERO, deadline).await;
+                let _ = leases.renew(key, token, Duration::ZERO, context).await;
                 return Err(error);
             }
         };
 
         let written = match (value.clone(), expiry) {
-            (_, None) => leases.write_uncacheable(key, token, deadline).await,
+            (_, None) => leases.write_uncacheable(key, token, context).await,
             (Some((value, content)), Some(expiry)) => {
                 let expiry =
                     if expiry == Expiry::Default { self.default_expiry(key.namespace()) } else { expiry };
                 let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
-                leases.write_filled(set, token, deadline).await
+                leases.write_filled(set, token, context).await
             }
             (None, Some(_)) => {
                 leases
-                    .write_absent(key, loader.settings.absent_ms(), Tags::default(), Some(token), deadline)
+                    .write_absent(key, loader.settings.absent_ms(), Tags::default(), Some(token), context)
                     .await
             }
         };
@@ -376,10 +388,8 @@ impl ReadThrough<'_> {
             // in the background, so that the reader does not wait for an unavailable group again.
             let node = self.node.clone();
             let key = key.clone();
-            let deadline = Instant::now() + LOAD_WRITE_WITHIN;
-            tokio::spawn(
-                async move { node.fill_leases().renew(&key, token, Duration::ZERO, deadline).await },
-            );
+            let context = RequestContext::internal(Instant::now() + LOAD_WRITE_WITHIN);
+            tokio::spawn(async move { node.fill_leases().renew(&key, token, Duration::ZERO, context).await });
         }
 
         match written {

@@ -22,16 +22,18 @@ use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId, task};
 use quorate_transport::peer::{CallError, PeerState, Responder};
 use script_frames::ScriptFrames;
-use tokio::time::Instant;
 
 use crate::requests::Requests;
 use crate::rpc;
+use crate::{RequestContext, Requesters};
 
 /// Commands that a client sent over HTTP.
 #[derive(Debug, Clone)]
 pub struct JsonCommands {
     /// The sender of the request.
     pub caller: Caller,
+    /// The client, whose writes are not proposed once it has left.
+    pub requesters: Requesters,
     /// The commands, each with its name first.
     pub commands: Vec<Vec<Bytes>>,
     /// Whether the commands run as one transaction.
@@ -216,10 +218,12 @@ impl RespBridge {
         node: NodeId,
         key: &Key,
         message: Bytes,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Bytes> {
         let router = &self.requests.router;
-        let call = pin!(self.scripts.send(node, message, deadline));
+        router.confirm_for(router.group_of(key.slot())?, context).await?;
+
+        let call = pin!(self.scripts.send(node, message, context.deadline));
         let is_replaced = || router.leader_of(key).is_some_and(|(leader, _)| leader != node);
         let lost = || Err(CallError::Lost("it lost the leadership".into()));
         let response = router.unless(call, is_replaced).await.unwrap_or_else(lost);

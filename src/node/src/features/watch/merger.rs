@@ -22,6 +22,7 @@ use quorate_state::map::{ChangeKind, ChangeRecord, Revision, SlotSet};
 use tokio::time::Instant;
 
 use super::WatchCursor;
+use crate::RequestContext;
 use crate::requests::Requests;
 use crate::rpc::GroupRead;
 
@@ -194,7 +195,7 @@ pub(super) async fn read_page(
     deadline: Instant,
 ) -> Result<Option<ChangesPage>> {
     let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request));
-    match requests.reader.read_group(read, deadline).await?.reading.output {
+    match requests.reader.read_group(read, RequestContext::internal(deadline)).await?.reading.output {
         QueryOutput::Changes(page) => Ok(page),
         _ => Err(Error::internal("unexpected response to a watch's query for key changes")
             .without_outcome()

@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
 use crate::requests::Requests;
-use crate::{Read, ReadOk};
+use crate::{Read, ReadOk, RequestContext};
 
 /// The keys to watch, and delivery options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -389,8 +389,8 @@ impl Watcher {
             return Ok(());
         }
 
-        let found =
-            self.requests.reader.read_at_least(&reads, 1, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let context = RequestContext::internal(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        let found = self.requests.reader.read_at_least(&reads, 1, context).await;
         if let Some(&unread) = indexes.get(found.len()) {
             chunk.truncate(unread);
         }

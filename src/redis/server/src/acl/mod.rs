@@ -89,7 +89,7 @@ impl Session {
             if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
                 self.tracking = None;
                 self.subscriptions = None;
-                self.closing = true;
+                self.quit();
             }
             if let Some(queue) = &mut self.queue {
                 queue.has_new_rules = true;
@@ -103,7 +103,7 @@ impl Session {
 /// Closes a connection whose user is gone. Otherwise its next commands could run as the user `default`.
 fn end(session: &mut Session) -> Denied {
     session.sign_out();
-    session.closing = true;
+    session.quit();
     Denied::Missing
 }
 

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
 use quorate_config::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Delegation, Latches, WriteOk};
+use quorate_node::{Delegation, Latches, RequestContext, WriteOk};
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_primitives::key::Key;
 use quorate_primitives::{NodeId, mutant, task};
@@ -86,14 +86,14 @@ pub(crate) async fn write(
     latches: Option<Latches>,
     delegation: Option<Delegation>,
     has_messages: bool,
-    deadline: Instant,
+    context: RequestContext<'_>,
 ) -> Result<(WriteOk, Option<Publication>)> {
     let keys = if has_messages { written_keys(&txn) } else { BTreeSet::new() };
     // One version per slot is enough, because a slot is never split between groups.
     let slots: BTreeMap<_, _> = keys.iter().map(|key| (key.slot(), key)).collect();
     let command_count = txn.commands.len();
     if slots.is_empty() {
-        return Ok((node.commit(txn, latches, delegation, deadline).await?, None));
+        return Ok((node.commit(txn, latches, delegation, context).await?, None));
     }
     txn.commands.extend(slots.values().map(|&key| Command::NextVersion(NextVersion { key: key.clone() })));
 
@@ -102,7 +102,7 @@ pub(crate) async fn write(
     let confirmed = send(node, announcement).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
-    let mut written = node.commit(txn, latches, delegation, deadline).await;
+    let mut written = node.commit(txn, latches, delegation, context).await;
     let Ok(WriteOk { reply: Reply::Many(replies), .. }) = &mut written else {
         // Nothing depends on the responses.
         drop(send(node, request(CANCEL, id)));

@@ -7,6 +7,7 @@ use std::task::Poll;
 use futures_util::future::{Either, select};
 use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::protocol::parse::Frame;
+use quorate_node::routing::Ending;
 use quorate_primitives::Few;
 
 use super::{CloseReason, Connection, Signal, receive};
@@ -54,12 +55,15 @@ impl Connection {
         }
 
         while at < frames.len() {
-            if self.session.client.is_closed() {
+            if self.session.client.presence.has(Ending::Killed) {
                 return Err(CloseReason::ByServer);
             }
             // Do not run a blocking command on a broken connection: the element that it pops would
             // be lost.
-            if self.session.client.is_broken() && self.session.queue.is_none() && may_block(&frames[at]) {
+            if self.session.client.presence.has(Ending::Broken)
+                && self.session.queue.is_none()
+                && may_block(&frames[at])
+            {
                 return Err(CloseReason::Disconnected);
             }
 
@@ -70,7 +74,7 @@ impl Connection {
                 let Some(frames) = Box::pin(reserving).await else {
                     at += 1;
                     self.send()?;
-                    if self.session.closing {
+                    if self.session.has_quit() {
                         return Err(CloseReason::ByCommand);
                     }
                     continue;
@@ -88,7 +92,7 @@ impl Connection {
             if let Some(section) = &mut self.section {
                 section.release();
             }
-            if self.session.client.presence.has_dropped_write() {
+            if self.session.client.presence.has(Ending::WriteDropped) {
                 self.output.truncate(replies_at);
                 return Err(CloseReason::ByServer);
             }
@@ -99,7 +103,7 @@ impl Connection {
                 Box::pin(self.stream_reply(reply)).await?;
             }
 
-            if self.session.closing {
+            if self.session.has_quit() {
                 return Err(CloseReason::ByCommand);
             }
             if self.session.blocked.is_some() {
@@ -145,7 +149,7 @@ impl Connection {
                 None => match select(run, Box::pin(self.stream.reset())).await {
                     Either::Left((attended, _)) => attended,
                     Either::Right(((), run)) => {
-                        client.mark_broken();
+                        client.presence.record(Ending::Broken);
                         run.await
                     }
                 },

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quorate_api::error::Error;
 use quorate_commands::protocol::parse::{Limits, Parser, ProtocolError};
+use quorate_node::routing::Ending;
 use quorate_runtime::client_memory::MemoryCharge;
 use quorate_runtime::task_supervision::{YieldBudget, poll_only_when_woken};
 use quorate_telemetry::trace;
@@ -136,7 +137,7 @@ pub(crate) async fn serve(
         () = client.account.evicted() => Ok(()),
         result = client.account.scope(trace::scope(Protocol::Resp, served)) => result,
     };
-    client.presence.end();
+    client.presence.record(Ending::Left);
     if client.account.is_evicted() {
         tracing::warn!(addr = %client.addr, "disconnected a Redis client: client buffers exceed --client-memory-max");
     }
@@ -163,8 +164,7 @@ enum Signal {
 /// every wait.
 async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<Option<Instant>>) -> Signal {
     tokio::select! {
-        () = client.killed() => Signal::Kill,
-        () = client.presence.ended() => Signal::Kill,
+        () = client.presence.await_any(&[Ending::Killed, Ending::Left]) => Signal::Kill,
         deadline = stopping.wait_for(Option::is_some) => {
             Signal::Stop(deadline.ok().and_then(|deadline| *deadline).unwrap_or_else(Instant::now))
         }
@@ -197,7 +197,9 @@ impl Connection {
     }
 
     async fn serve(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> CloseReason {
-        self.renew_presence();
+        if let Some(node) = self.shared.node() {
+            self.session.client.presence.open(&node.requests().router);
+        }
         loop {
             match self.execute_input(signals.as_mut()).await {
                 Ok(true) if !self.input.is_empty() => continue,

@@ -12,6 +12,7 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
+use quorate_node::RequestContext;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
 
@@ -70,7 +71,11 @@ impl Connection {
         let mut reads = Vec::new();
         for group in groups {
             if let Some(consistency) = checked.needs.required_of(group) {
-                reads.push(node.requests().reader.await_group(group, consistency, deadline));
+                reads.push(node.requests().reader.await_group(
+                    group,
+                    consistency,
+                    RequestContext::internal(deadline),
+                ));
             }
         }
 

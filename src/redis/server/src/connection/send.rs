@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Buf;
+use quorate_node::routing::Ending;
 use quorate_runtime::clock;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -22,8 +23,8 @@ impl Connection {
     pub(super) async fn stream_reply(&mut self, mut reply: Box<LargeReply>) -> Result<(), CloseReason> {
         // The time spent waiting for the client to read does not count for the slow log.
         let mut encoding = Duration::ZERO;
-        while !self.session.client.is_broken() {
-            if self.session.client.is_closed() {
+        while !self.session.client.presence.has(Ending::Broken) {
+            if self.session.client.presence.has(Ending::Killed) {
                 return Err(CloseReason::Disconnected);
             }
             let started_at = Instant::now();
@@ -62,7 +63,7 @@ impl Connection {
         let stall_deadline = self.stall_deadline.unwrap_or_else(|| Instant::now() + RESP_STALL_MAX);
         tokio::select! {
             ready = poll_fn(|cx| self.stream.poll_writable(cx)) => if ready.is_err() {
-                self.session.client.mark_broken();
+                self.session.client.presence.record(Ending::Broken);
             },
             () = sleep_until(stall_deadline) => return Err(CloseReason::Stalled),
         }
@@ -81,7 +82,7 @@ impl Connection {
             return Err(CloseReason::Evicted);
         }
 
-        let sent = if self.session.client.is_broken() {
+        let sent = if self.session.client.presence.has(Ending::Broken) {
             Err(io::ErrorKind::BrokenPipe.into())
         } else {
             self.send_now()
@@ -94,7 +95,7 @@ impl Connection {
             // The connection is broken, but it stays open for reading, because the kernel still
             // returns the commands that arrived before the reset.
             Err(_) => {
-                self.session.client.mark_broken();
+                self.session.client.presence.record(Ending::Broken);
                 self.streamed = None;
                 self.stall_deadline = None;
                 self.output.clear();
@@ -134,7 +135,8 @@ impl Connection {
     }
 
     pub(super) fn has_unsent_output(&self) -> bool {
-        !self.output.is_empty() || self.stream.has_buffered_output() && !self.session.client.is_broken()
+        !self.output.is_empty()
+            || self.stream.has_buffered_output() && !self.session.client.presence.has(Ending::Broken)
     }
 
     pub(super) fn push_message(&mut self, message: PushMessage) -> Result<(), CloseReason> {
@@ -143,7 +145,7 @@ impl Connection {
             .shared
             .node()
             .map(|node| acl::current(node.authenticator(), &mut self.session, clock::wall_ms()));
-        if !matches!(caller, Some(Ok(_))) || self.session.closing {
+        if !matches!(caller, Some(Ok(_))) || self.session.has_quit() {
             return Err(CloseReason::ByServer);
         }
 

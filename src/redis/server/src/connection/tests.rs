@@ -108,7 +108,7 @@ async fn unknown_outcome_closes_the_connection_after_the_earlier_replies() {
     {
         connection.session.write_reply(&reply, &mut connection.output);
     }
-    assert!(connection.session.closing);
+    assert!(connection.session.has_quit());
     assert_eq!(
         String::from_utf8_lossy(&connection.output),
         ":1\r\n-LOADING Quorate is temporarily unavailable: d\r\n*1\r\n-CLUSTERDOWN Hash slot not served: d\r\n"

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use quorate_commands::protocol::Value;
+use quorate_node::routing::Ending;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CloseReason, Connection, Signal, receive};
@@ -163,7 +164,7 @@ impl Connection {
             self.send_when_writable().await?;
         }
 
-        if self.session.client.is_broken() {
+        if self.session.client.presence.has(Ending::Broken) {
             return Err(CloseReason::Disconnected);
         }
         if self.read_deadline.is_some() {

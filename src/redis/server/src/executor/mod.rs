@@ -40,7 +40,9 @@ use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_config::Consistency;
-use quorate_node::{Acknowledge, Completed, LoadedKey, Order, Read, ReadOk, Stop, Write, WriteOk};
+use quorate_node::{
+    Acknowledge, Completed, LoadedKey, Order, Read, ReadOk, RequestContext, Stop, Write, WriteOk,
+};
 use quorate_primitives::Few;
 use quorate_primitives::blocking;
 use quorate_primitives::key::Key;
@@ -94,7 +96,9 @@ pub(crate) async fn execute_run(
     let is_authenticated = caller.is_ok() && throttled_for_ms.is_none();
     // A client that protected mode refuses receives one error with the reason, and is then
     // disconnected.
-    session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
+    if matches!(caller, Err(Denied::Forbidden(_))) {
+        session.quit();
+    }
     if is_authenticated {
         session.write_queued_messages(&shared.broker, out);
     }
@@ -157,6 +161,11 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
+    /// Returns the context of the run's request to the node.
+    fn request(&self) -> RequestContext<'_> {
+        self.session.requesters.until(self.deadline)
+    }
+
     /// Executes the run that begins at index `at`, and returns the index after it. This future is part of
     /// every connection's memory, so the futures for anything but a run of data commands are boxed.
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
@@ -274,9 +283,9 @@ impl Executor<'_> {
         } else if self.has_bypassed() {
             found = Box::pin(self.read_with_bypassed(&run.reads)).await;
         } else if is_snapshot {
-            found = self.node.read_consistent(&run.reads, self.deadline).await;
+            found = self.node.read_consistent(&run.reads, self.request()).await;
         } else if !run.reads.is_empty() {
-            found = self.node.read_pipeline(&run.reads, first, self.deadline).await.results;
+            found = self.node.read_pipeline(&run.reads, first, self.request()).await.results;
         }
         self.complete_reads(&run.reads, &mut found);
 
@@ -430,7 +439,7 @@ impl Executor<'_> {
             (Some(retry_after_ms), [once]) => {
                 Box::pin(self.replay_throttled(once.clone(), retry_after_ms)).await
             }
-            _ => self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await,
+            _ => self.node.write_pipeline(&run.writes, order, acknowledge, self.request()).await,
         };
         for ok in written.results.iter().flatten() {
             self.session.writes.record_result(ok, allows_async_ack, only_replies_ok);
@@ -458,7 +467,7 @@ impl Executor<'_> {
 
         let refusal = Error { detail: acl::throttled_detail(retry_after_ms), ..denied.into() };
         let write = Write { refusal: Some(Box::new(refusal)), ..once.into() };
-        Completed { results: vec![self.node.write(write, self.deadline).await], stop: None }
+        Completed { results: vec![self.node.write(write, self.request()).await], stop: None }
     }
 }
 

@@ -85,7 +85,7 @@ impl Executor<'_> {
         let commands = commands_of(&pops);
 
         let popper = Popper::new(self.node, &commands);
-        let Some(popped) = popper.pop(count, self.pop_consistency(), self.deadline, self.deadline).await?
+        let Some(popped) = popper.pop(count, self.pop_consistency(), self.deadline, self.request()).await?
         else {
             return Ok(vec![empty_reply; count]);
         };
@@ -105,14 +105,14 @@ impl Executor<'_> {
 
         let popped = if self.node.spans_groups(commands.iter().flat_map(Command::keys)) {
             let blocking_client = may_block.then(|| self.session.client.clone());
-            let request = PopRequest { blocking_client, propose_by, deadline: self.deadline };
+            let request = PopRequest { blocking_client, propose_by, context: self.request() };
 
             // The queue's task works outside of this request's statistics.
             trace::record_access(AccessKind::Write, 1, commands.first().and_then(Command::key));
             self.shared.pops.pop(self.node, commands, request).await
         } else {
             let popper = Popper::new(self.node, &commands);
-            let popped = popper.pop(1, self.pop_consistency(), propose_by, self.deadline).await;
+            let popped = popper.pop(1, self.pop_consistency(), propose_by, self.request()).await;
             popped.map(|popped| popped?.pop())
         };
 

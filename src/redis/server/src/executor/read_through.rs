@@ -41,7 +41,7 @@ impl Executor<'_> {
             }
         }
 
-        let loaded = self.node.read_through().load(&keys, self.deadline).await;
+        let loaded = self.node.read_through().load(&keys, self.request()).await;
         for (key, loaded) in keys.into_iter().zip(&loaded) {
             if let Ok(uncached @ (LoadedKey::Uncached(..) | LoadedKey::Bypassed(_))) = loaded {
                 self.uncached.get_or_insert_default().insert(key, uncached.clone());
@@ -70,7 +70,7 @@ impl Executor<'_> {
         let read =
             async |read: &Read| match self.uncached.as_ref().and_then(|all| all.get(&read.key)?.bypassed()) {
                 Some(found) => Ok(found),
-                None => self.node.read(read.clone(), self.deadline).await,
+                None => self.node.read(read.clone(), self.request()).await,
             };
         join_all(reads.iter().map(read)).await
     }

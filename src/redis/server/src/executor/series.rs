@@ -59,7 +59,7 @@ impl Executor<'_> {
         });
         let fills = std::iter::once(first).chain(later).collect();
 
-        let replies = waiting::fill_series(self.node, fills).await;
+        let replies = waiting::fill_series(self.node, self.session, fills).await;
         self.send_series(row, replies, out).await
     }
 

@@ -135,7 +135,7 @@ impl Executor<'_> {
             Plan::Read { reads, builder } => return Some(self.read_consistent(reads, builder).await),
             Plan::Write { commands, builder } => {
                 if !node.spans_groups(commands.iter().flat_map(Command::keys)) {
-                    let written = node.write_many(&commands, self.deadline).await;
+                    let written = node.write_many(&commands, self.request()).await;
                     if !matches!(
                         written[..],
                         [Ok(WriteOk { reply: Reply::Rejected(Rejection::TooCostly), .. })]
@@ -172,7 +172,7 @@ impl Executor<'_> {
 
     async fn read_consistent(&mut self, reads: Few<(Key, ValuePart)>, builder: ReadReplyBuilder) -> Value {
         let reads: Vec<Read> = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
-        let mut found = self.node.read_consistent(&reads, self.deadline).await;
+        let mut found = self.node.read_consistent(&reads, self.request()).await;
         self.complete_reads(&reads, &mut found);
         self.build_read_reply(found, builder).await
     }
@@ -189,7 +189,7 @@ impl Executor<'_> {
         if !is_first && let Some(reply) = self.reply_if_idle(&command).await {
             return reply;
         }
-        let written = self.node.write(command, self.deadline).await;
+        let written = self.node.write(command, self.request()).await;
         write_reply(&self.context, [written].into_iter(), builder)
     }
 
@@ -199,7 +199,7 @@ impl Executor<'_> {
         // A stale read could miss the entry for which the client was woken.
         let reads =
             idle_reads(command).map(|(key, part)| Read::new(key, Consistency::Linearizable, part)).collect();
-        let found = self.node.read_many(reads, self.deadline).await;
+        let found = self.node.read_many(reads, self.request()).await;
         if let Some(error) = found.iter().find_map(|found| found.as_ref().err()) {
             return Some(errors::to_reply(error));
         }
@@ -216,7 +216,7 @@ impl Executor<'_> {
         for (key, id) in dollar_id_positions(&frame) {
             let Plan::Read { reads, builder } = last_id(&self.context, &frame[key])? else { continue };
             let reads = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
-            let mut found = self.node.read_many(reads, self.deadline).await;
+            let mut found = self.node.read_many(reads, self.request()).await;
             match read_reply(&self.context, &mut found, builder) {
                 Value::Bulk(last) => frame[id] = last,
                 error => return Err(error),

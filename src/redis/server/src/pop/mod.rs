@@ -16,7 +16,7 @@ use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
 use quorate_config::Consistency;
 use quorate_node::errors::contention_timeout;
-use quorate_node::{Acknowledge, Latches, Order, Read, ReadOk, WriteOk};
+use quorate_node::{Acknowledge, Latches, Order, Read, ReadOk, RequestContext, WriteOk};
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::Key;
 use quorate_primitives::{Few, mutant};
@@ -67,10 +67,10 @@ impl<'a> Popper<'a> {
         count: usize,
         consistency: Consistency,
         read_deadline: Instant,
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> Result<Option<Vec<Popped>>> {
-        while let Some(found) = self.read(consistency, read_deadline).await? {
-            let popped = self.commit(&found, count, deadline).await;
+        while let Some(found) = self.read(consistency, context.until(read_deadline)).await? {
+            let popped = self.commit(&found, count, context).await;
             if !popped.is_empty() {
                 return Ok(Some(popped));
             }
@@ -82,12 +82,16 @@ impl<'a> Popper<'a> {
     ///
     /// # Errors
     /// If a key before the first non-empty one cannot be read, or conflicts last until the deadline.
-    async fn read(&mut self, consistency: Consistency, deadline: Instant) -> Result<Option<Vec<ReadOk>>> {
+    async fn read(
+        &mut self,
+        consistency: Consistency,
+        context: RequestContext<'_>,
+    ) -> Result<Option<Vec<ReadOk>>> {
         let part = self.length_call().map_or(ValuePart::Metadata, ValuePart::Call);
         loop {
-            let latches = self.latch_after_conflicts(deadline).await?;
+            let latches = self.latch_after_conflicts(context.deadline).await?;
             let reads = self.keys.iter().map(|key| Read::new(key.clone(), consistency, part.clone()));
-            let found = self.node.read_many(reads.collect(), deadline).await;
+            let found = self.node.read_many(reads.collect(), context).await;
             self.readable = found.iter().take_while(|found| found.is_ok()).count();
 
             if has_element(&found)? {
@@ -97,7 +101,7 @@ impl<'a> Popper<'a> {
 
             // The keys may have been read at different times, so finding each one empty does not prove that
             // they were ever empty at the same time.
-            if mutant!(PopIgnoresOtherKeys) || self.is_snapshot(&found, deadline).await? {
+            if mutant!(PopIgnoresOtherKeys) || self.is_snapshot(&found, context).await? {
                 self.conflicts = 0;
                 return Ok(None);
             }
@@ -107,11 +111,11 @@ impl<'a> Popper<'a> {
 
     /// Executes up to `count` pops on the keys that were `found`, and returns their results in order. The
     /// pops without a result, which after a conflict are all of them, have had no effect.
-    async fn commit(&mut self, found: &[ReadOk], count: usize, deadline: Instant) -> Vec<Popped> {
+    async fn commit(&mut self, found: &[ReadOk], count: usize, context: RequestContext<'_>) -> Vec<Popped> {
         if let [pop] = self.pops {
             let writes = vec![pop.clone(); count];
             let written =
-                self.node.write_pipeline(&writes, Order::Pipeline, Acknowledge::AfterCommit, deadline).await;
+                self.node.write_pipeline(&writes, Order::Pipeline, Acknowledge::AfterCommit, context).await;
             return written.results.into_iter().map(|written| Popped { key_index: 0, written }).collect();
         }
 
@@ -121,7 +125,7 @@ impl<'a> Popper<'a> {
         }
         let txn = Txn::new(watched, key_indexes.iter().map(|&index| self.pops[index].clone()).collect());
 
-        let popped: Vec<Popped> = match self.node.commit(txn, self.latches.take(), None, deadline).await {
+        let popped: Vec<Popped> = match self.node.commit(txn, self.latches.take(), None, context).await {
             Ok(WriteOk {
                 reply: Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked),
                 ..
@@ -183,13 +187,13 @@ impl<'a> Popper<'a> {
     }
 
     /// Returns whether there was a moment at which all keys were as they have been read.
-    async fn is_snapshot(&self, found: &[Result<ReadOk>], deadline: Instant) -> Result<bool> {
+    async fn is_snapshot(&self, found: &[Result<ReadOk>], context: RequestContext<'_>) -> Result<bool> {
         if !may_be_torn(found) {
             return Ok(true);
         }
         let watched: Vec<_> =
             self.keys.iter().cloned().zip(found.iter().flatten().map(ReadOk::unchanged)).collect();
-        self.node.are_unchanged(&watched, deadline).await
+        self.node.are_unchanged(&watched, context).await
     }
 
     /// Chooses the key of each of up to `count` pops. Also returns the conditions under which the pops would

@@ -14,50 +14,51 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Outcome, Result};
 use quorate_cluster::ClusterNode;
 use quorate_config::Consistency;
-use quorate_node::ReadOk;
-use quorate_node::routing::Requesters;
+use quorate_node::txn::caller_queue::{Caller, CallerQueue, QueuedWork};
+use quorate_node::{ReadOk, RequestContext, Requesters};
 use quorate_primitives::task;
 use quorate_state::command::Command;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::{Popped, Popper};
 use crate::client_registry::RespClient;
 use crate::limits::{POP_BATCH_MAX, POP_UNCHECKED_TIME};
 
-/// The queues of a node.
+/// The queues of a node, by the encoded store commands of their pop. A queue exists while its task runs.
 #[derive(Debug, Default)]
-pub(crate) struct PopQueues(Mutex<Queues>);
-
-#[derive(Debug, Default)]
-struct Queues {
-    /// The waiting callers, by the encoded store commands of their pop. A queue exists while its task runs.
-    waiting: BTreeMap<Bytes, Members>,
-    arrivals: u64,
-}
-
-/// Callers, by the number of their arrival.
-type Members = BTreeMap<u64, Member>;
+pub(crate) struct PopQueues(Mutex<BTreeMap<Bytes, Arc<CallerQueue<Pop>>>>);
 
 /// The terms of one caller's pop.
 #[derive(Debug)]
-pub(crate) struct PopRequest {
+pub(crate) struct PopRequest<'a> {
     /// The client of a blocking pop, which is executed only while that client is connected. Any other command
     /// that has been received is executed even if its client has left, as in Redis.
     pub(crate) blocking_client: Option<Arc<RespClient>>,
     /// The time after which the pop is no longer proposed.
     pub(crate) propose_by: Instant,
-    /// The time until which the caller waits for its commit, at least.
-    pub(crate) deadline: Instant,
+    /// The caller waits for its commit at least until this deadline.
+    pub(crate) context: RequestContext<'a>,
 }
 
-#[derive(Debug)]
-struct Member {
-    request: PopRequest,
-    requesters: Requesters,
+struct Pop {
+    blocking_client: Option<Arc<RespClient>>,
     /// The time from which the socket of a blocking client is checked before its pop is proposed.
     checked_from: Instant,
-    reply: oneshot::Sender<Result<Option<Popped>>>,
+}
+
+impl QueuedWork for Pop {
+    type Output = Option<Popped>;
+    type Error = Error;
+
+    fn too_late() -> Error {
+        let detail =
+            "nothing was popped, because the keys stayed locked or unavailable until the deadline; try again";
+        Error::not_applied(ErrorKind::Timeout, detail)
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.blocking_client.as_ref().is_some_and(|client| client.is_gone())
+    }
 }
 
 impl PopQueues {
@@ -71,7 +72,7 @@ impl PopQueues {
         self: &Arc<Self>,
         node: &ClusterNode,
         pops: Vec<Command>,
-        request: PopRequest,
+        PopRequest { blocking_client, propose_by, context }: PopRequest<'_>,
     ) -> Result<Option<Popped>> {
         let mut id = Vec::new();
         for pop in &pops {
@@ -79,65 +80,26 @@ impl PopQueues {
         }
         let id = Bytes::from(id);
 
-        let propose_by = request.propose_by;
-        let (reply, mut replied) = oneshot::channel();
-        let (arrival, is_first) = self.join(&id, request, reply);
+        // The caller joins under the lock, so that the task cannot close the queue meanwhile.
+        let callers;
+        let (response, is_first) = {
+            let mut queues = self.0.lock();
+            let is_first = !queues.contains_key(&id);
+            callers = queues.entry(id.clone()).or_default().clone();
+
+            // A tool such as `nc` ends its input after the command, and still reads the reply. That looks
+            // like a disconnect, so a pop that does not have to wait is not checked.
+            let checked_from = Instant::now() + POP_UNCHECKED_TIME * u32::from(is_first);
+            (callers.join(Pop { blocking_client, checked_from }, propose_by, context), is_first)
+        };
         if is_first {
-            let queue = Queue { queues: self.clone(), id: id.clone(), is_closed: false };
+            let queue = Queue { queues: self.clone(), id, callers: callers.clone(), is_closed: false };
             task::spawn(queue.serve(node.clone(), pops));
         }
 
-        let result = match timeout_at(propose_by, &mut replied).await {
-            Ok(result) => result,
-            Err(_) if self.withdraw(&id, arrival) => return Err(not_proposed()),
-            // The pop is in flight, and a reply without its result would lose the element.
-            Err(_) => replied.await,
-        };
-        result.unwrap_or_else(|_| Err(Error::unknown(ErrorKind::Timeout, "the node is stopping")))
-    }
-
-    /// Adds a caller. Returns the number of its arrival, and whether it has opened the queue.
-    fn join(
-        &self,
-        id: &Bytes,
-        request: PopRequest,
-        reply: oneshot::Sender<Result<Option<Popped>>>,
-    ) -> (u64, bool) {
-        let mut queues = self.0.lock();
-        queues.arrivals += 1;
-        let arrival = queues.arrivals;
-        let is_first = !queues.waiting.contains_key(id);
-
-        // A tool such as `nc` ends its input after the command, and still reads the reply. That looks like a
-        // disconnect, so a pop that does not have to wait is not checked.
-        let mut checked_from = Instant::now();
-        if is_first {
-            checked_from += POP_UNCHECKED_TIME;
-        }
-
-        let member = Member { request, requesters: Requesters::current(), checked_from, reply };
-        queues.waiting.entry(id.clone()).or_default().insert(arrival, member);
-        (arrival, is_first)
-    }
-
-    /// Removes a caller from its queue. Returns `false` if it is in a batch.
-    fn withdraw(&self, id: &Bytes, arrival: u64) -> bool {
-        self.0.lock().waiting.get_mut(id).is_some_and(|members| members.remove(&arrival).is_some())
-    }
-}
-
-impl Member {
-    /// Fails if the pop must no longer be proposed.
-    fn check(&self) -> Result<()> {
-        self.requesters.check()?;
-        let has_left = self.reply.is_closed()
-            || self.request.blocking_client.as_ref().is_some_and(|client| client.is_gone());
-        if has_left || Instant::now() >= self.request.propose_by { Err(not_proposed()) } else { Ok(()) }
-    }
-
-    fn finish(self, result: Result<Option<Popped>>) {
-        // Only a request over HTTP can be dropped, when its client leaves.
-        let _ = self.reply.send(result);
+        // A pop in flight has no timeout, because a reply without its result would lose the element.
+        let stopping = || Err(Error::unknown(ErrorKind::Timeout, "the node is stopping"));
+        response.await.map_or_else(stopping, |(_, result)| result)
     }
 }
 
@@ -145,6 +107,7 @@ impl Member {
 struct Queue {
     queues: Arc<PopQueues>,
     id: Bytes,
+    callers: Arc<CallerQueue<Pop>>,
     is_closed: bool,
 }
 
@@ -152,7 +115,8 @@ impl Drop for Queue {
     /// If the task has not run to its end, fails the callers, so that the next one starts a new task.
     fn drop(&mut self) {
         if !self.is_closed {
-            self.queues.0.lock().waiting.remove(&self.id);
+            self.queues.0.lock().remove(&self.id);
+            self.callers.take(|_| Ok(true));
         }
     }
 }
@@ -161,11 +125,12 @@ impl Queue {
     /// Serves one batch after the other, until no caller waits.
     async fn serve(mut self, node: ClusterNode, pops: Vec<Command>) {
         let mut popper = Popper::new(&node, &pops);
-        while let Some((newest, read_deadline)) = self.close_unless_awaited() {
-            let result = match popper.read(Consistency::Linearizable, read_deadline).await {
+        while let Some((newest, read_by)) = self.close_unless_awaited() {
+            let result = match popper.read(Consistency::Linearizable, RequestContext::internal(read_by)).await
+            {
                 // Where several callers wait, other nodes probably pop too. Taking turns by latches costs
                 // less than prepares that abort each other.
-                Ok(Some(_)) if self.len() > 1 && popper.expect_conflict() => continue,
+                Ok(Some(_)) if self.callers.has_several() && popper.expect_conflict() => continue,
                 Ok(Some(found)) => {
                     self.commit(&mut popper, &found).await;
                     continue;
@@ -175,8 +140,8 @@ impl Queue {
             };
 
             // The read says nothing to the callers that have arrived since it began.
-            for (_, member) in self.take(newest, usize::MAX) {
-                member.finish(result.clone());
+            for caller in self.callers.take(|caller| Ok(caller.number <= newest)) {
+                caller.respond(result.clone());
             }
         }
     }
@@ -185,37 +150,21 @@ impl Queue {
     /// instead if it is empty.
     fn close_unless_awaited(&mut self) -> Option<(u64, Instant)> {
         let mut queues = self.queues.0.lock();
-        let members = queues.waiting.get(&self.id)?;
-        let latest = members.values().map(|member| member.request.propose_by).max();
-        let awaited = members.keys().next_back().copied().zip(latest);
-
+        let awaited = self.callers.latest();
         if awaited.is_none() {
-            queues.waiting.remove(&self.id);
+            queues.remove(&self.id);
             self.is_closed = true;
         }
         awaited
     }
 
-    fn len(&self) -> usize {
-        self.queues.0.lock().waiting.get(&self.id).map_or(0, Members::len)
-    }
-
-    /// Removes up to `count` of the first callers, none of which has arrived after `newest`.
-    fn take(&self, newest: u64, count: usize) -> Vec<(u64, Member)> {
-        let mut queues = self.queues.0.lock();
-        let Some(members) = queues.waiting.get_mut(&self.id) else { return Vec::new() };
-        members.extract_if(..=newest, |_, _| true).take(count).collect()
-    }
-
     /// Pops for the first callers in one transaction. They may have arrived after the keys were `found`,
     /// because the transaction validates that read.
     async fn commit(&self, popper: &mut Popper<'_>, found: &[ReadOk]) {
-        let batch = still_waiting(self.take(u64::MAX, POP_BATCH_MAX)).await;
-
-        // With the earliest deadline, a caller that has waited long would make the outcome unknown for all.
-        let Some(deadline) = batch.iter().map(|(_, member)| member.request.deadline).max() else { return };
-        let requesters = Requesters::joined(batch.iter().map(|(_, member)| &member.requesters));
-        let mut popped = requesters.clone().scope(popper.commit(found, batch.len(), deadline)).await;
+        let mut room = 0..POP_BATCH_MAX;
+        let batch = still_waiting(self.callers.take(|_| Ok(room.next().is_some()))).await;
+        let Some((requesters, deadline)) = Caller::joined(&batch) else { return };
+        let mut popped = popper.commit(found, batch.len(), requesters.until(deadline)).await;
 
         // After an interruption, the node refuses a write if one of its clients has left. The others retry.
         while popped.last().is_some_and(is_refused) && requesters.check().is_err() {
@@ -223,51 +172,23 @@ impl Queue {
         }
 
         let mut batch = batch.into_iter();
-        for (popped, (_, member)) in popped.into_iter().zip(&mut batch) {
-            member.finish(Ok(Some(popped)));
+        for (popped, caller) in popped.into_iter().zip(&mut batch) {
+            caller.respond(Ok(Some(popped)));
         }
-        self.return_to_queue(batch);
-    }
-
-    /// Puts callers that have no result back at their places, which are ahead of all others.
-    fn return_to_queue(&self, batch: impl Iterator<Item = (u64, Member)>) {
-        // The time is checked under the lock, because a caller whose time is up tries to withdraw only once.
-        let mut queues = self.queues.0.lock();
-        let members = queues.waiting.entry(self.id.clone()).or_default();
-        for (arrival, member) in batch {
-            match member.check() {
-                Ok(()) => drop(members.insert(arrival, member)),
-                Err(error) => member.finish(Err(error)),
-            }
-        }
+        self.callers.put_back(batch);
     }
 }
 
 /// Returns the callers that are still connected and within their time, and fails the others.
-async fn still_waiting(batch: Vec<(u64, Member)>) -> Vec<(u64, Member)> {
+async fn still_waiting(batch: Vec<Caller<Pop>>) -> Vec<Caller<Pop>> {
     let now = Instant::now();
-    let members = || batch.iter().map(|(_, member)| member);
-    let doubted = members().filter(|one| one.request.blocking_client.is_some() && now >= one.checked_from);
-    let doubted = Requesters::joined(doubted.map(|member| &member.requesters));
-    let deadline = members().map(|member| member.request.propose_by).max().unwrap_or(now);
-    doubted.check_sockets(deadline).await;
-
-    let mut waiting = Vec::with_capacity(batch.len());
-    for (arrival, member) in batch {
-        match member.check() {
-            Ok(()) => waiting.push((arrival, member)),
-            Err(error) => member.finish(Err(error)),
-        }
-    }
-    waiting
+    let doubted =
+        batch.iter().filter(|one| one.work.blocking_client.is_some() && now >= one.work.checked_from);
+    let doubted = Requesters::joined(doubted.map(|caller| &caller.requesters));
+    doubted.check_sockets(batch.iter().map(|caller| caller.join_by).max().unwrap_or(now)).await;
+    batch.into_iter().filter_map(Caller::if_waiting).collect()
 }
 
 fn is_refused(popped: &Popped) -> bool {
     matches!(popped.written, Err(Error { kind: ErrorKind::NotReady, outcome: Some(Outcome::NotApplied), .. }))
-}
-
-fn not_proposed() -> Error {
-    let detail =
-        "nothing was popped, because the keys stayed locked or unavailable until the deadline; try again";
-    Error::not_applied(ErrorKind::Timeout, detail)
 }

@@ -210,8 +210,7 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
 
     // On the cluster port, the job may use only keys in the slot of its first key.
     let slot = first_key.filter(|_| call.session.listener_kind == ListenerKind::Cluster).map(Key::slot);
-    let deadline = Instant::now() + call.node.request_timeout();
-    ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps, deadline)
+    ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps, call.session.request(call.node))
 }
 
 async fn script_call(
@@ -322,7 +321,10 @@ async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
         .scripts
         .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))
         .await?;
-    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text), &call.session.share()).await?;
+    call.node
+        .scripts()
+        .load(&call.session.requesters, &script.sha, Bytes::copy_from_slice(text), &call.session.share())
+        .await?;
     call.shared.scripts.add_to_cache(&script);
     Ok(Value::Bulk(script.sha.clone().into()))
 }
@@ -341,7 +343,7 @@ async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
 }
 
 async fn flush(call: &Call<'_>) -> Result<Value, Value> {
-    call.node.scripts().flush().await?;
+    call.node.scripts().flush(&call.session.requesters).await?;
     call.shared.scripts.clear_cache();
     Ok(Value::OK)
 }

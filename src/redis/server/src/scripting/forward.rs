@@ -21,7 +21,7 @@ use quorate_commands::protocol::{Value, encode};
 use quorate_lua::{CalledFunction, Script, ScriptCall};
 use quorate_node::deadline::Deadline;
 use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
-use quorate_node::{DelegatedProposal, Delegation};
+use quorate_node::{DelegatedProposal, Delegation, RequestContext, Requesters};
 use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::outcome::Outcome;
@@ -107,6 +107,9 @@ pub(super) async fn run(
     let is_read_only = steps.iter().all(JobStep::is_read_only);
     let proposal = (!is_read_only).then(|| node.delegate(group));
 
+    // The leader cannot check the client, so the send does. A job that only reads may run late.
+    let requesters = if is_read_only { Requesters::NONE } else { &job.requesters };
+
     // The leader extends the deadline of a command on large values, so this node must wait longer too. The
     // request still ends early if the leader fails.
     let mut extended = if job.has_only_commands() {
@@ -130,7 +133,11 @@ pub(super) async fn run(
             steps: forwarded_steps(steps, with_texts)?,
         };
 
-        match node.resp_bridge().send_script(leader, first, request.encode(), extended.latest()).await {
+        match node
+            .resp_bridge()
+            .send_script(leader, first, request.encode(), requesters.until(extended.latest()))
+            .await
+        {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
                 Some(NOT_EXECUTED) | None => return None,
@@ -290,7 +297,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
     let protocol = if request.is_resp3 { RespVersion::Resp3 } else { RespVersion::Resp2 };
     let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
-    let job = ScriptJob { delegator, ..ScriptJob::new(actor, steps, deadline) };
+    let job = ScriptJob { delegator, ..ScriptJob::new(actor, steps, RequestContext::internal(deadline)) };
 
     // A proposal can commit only once, so the steps of a failed job cannot be retried separately here. The
     // sender does that.

@@ -162,7 +162,10 @@ pub(crate) async fn run(call: &Call<'_>) -> Result<Value, Value> {
         databases::check_exists(call.node, namespace)?;
         check_ownership(call, namespace)?;
         let may_repeat = is_sent_to_all_masters(call);
-        call.node.functions().update(|libraries| change.apply(libraries, namespace, may_repeat)).await??;
+        call.node
+            .functions()
+            .update(&call.session.requesters, |libraries| change.apply(libraries, namespace, may_repeat))
+            .await??;
         return Ok(match change {
             Change::Load(library, _) => Value::Bulk(library.name.into()),
             _ => Value::OK,

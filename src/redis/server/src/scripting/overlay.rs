@@ -32,7 +32,9 @@ use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_lua::limits::SCRIPT_TIME_MAX;
 use quorate_lua::{LimitExceeded, MemoryPolicy, ScriptHost};
-use quorate_node::{Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, TransferCharge};
+use quorate_node::{
+    Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, RequestContext, TransferCharge,
+};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
 use quorate_primitives::mutant;
@@ -220,6 +222,11 @@ impl Overlay {
         self.deadline
     }
 
+    /// Returns the context of the dry run. It changes no key, so only the commit needs the clients.
+    fn reading(&self) -> RequestContext<'static> {
+        RequestContext::internal(self.deadline)
+    }
+
     pub(super) fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = deadline;
     }
@@ -306,7 +313,7 @@ impl Overlay {
     /// Loads latched hashes, and keeps their fields from expiring until the commit.
     pub(super) async fn lock_expiry(&mut self, hashes: &[Key], latches: &Latches) -> Result<(), Value> {
         let (lock, entries) =
-            self.node.requests().coordinator.lock_expiry(hashes, latches, self.deadline).await?;
+            self.node.requests().coordinator.lock_expiry(hashes, latches, self.reading()).await?;
         self.expiry_lock = Some(lock);
         for (key, found) in entries {
             self.add(key, found).await?;
@@ -372,8 +379,8 @@ impl Overlay {
         let read = |key: &Key| Read::new(key.clone(), self.consistency, part.clone());
         let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = match self.consistency {
-            Consistency::Local => self.node.read_optimistically(reads, self.deadline).await,
-            _ => self.node.read_consistent(&reads, self.deadline).await,
+            Consistency::Local => self.node.read_optimistically(reads, self.reading()).await,
+            _ => self.node.read_consistent(&reads, self.reading()).await,
         };
         self.read_requests += 1;
 
@@ -758,7 +765,7 @@ impl Overlay {
     fn validate(
         &self,
         watched: &[(Key, Condition)],
-        deadline: Instant,
+        context: RequestContext<'_>,
     ) -> impl Future<Output = Result<bool>> + Send {
         let node = &self.node;
         let is_applied = |(key, condition): &(Key, Condition)| {
@@ -770,10 +777,10 @@ impl Overlay {
             && !watched.iter().all(is_applied);
         mutant!(ValidateScriptOnce => let may_have_intents = false);
         async move {
-            if may_have_intents && !node.are_unchanged(watched, deadline).await? {
+            if may_have_intents && !node.are_unchanged(watched, context).await? {
                 return Ok(false);
             }
-            node.are_unchanged(watched, deadline).await
+            node.are_unchanged(watched, context).await
         }
     }
 
@@ -794,7 +801,6 @@ impl Overlay {
         let latches = optimistic.latches.take();
         let mut commands = optimistic.changes_of(&self.scratch);
         optimistic.stage(&mut commands).await?;
-        let deadline = optimistic.deadline.at();
 
         // The sender of a forwarded script may have fenced its proposal, which makes the group refuse this
         // commit, and then run the script itself. A fence expires, so the commit must not be arbitrarily
@@ -814,7 +820,11 @@ impl Overlay {
         // must commit a record of its replies, or its sender might run it again and publish twice.
         let lock = self.expiry_lock.take();
         if commands.is_empty() && lock.is_none() && (delegation.is_none() || self.messages.is_empty()) {
-            return if watched.is_empty() { Ok(true) } else { self.validate(&watched, deadline).await };
+            return if watched.is_empty() {
+                Ok(true)
+            } else {
+                self.validate(&watched, optimistic.context()).await
+            };
         }
 
         if is_valid {
@@ -833,7 +843,8 @@ impl Overlay {
 
         let has_messages = !self.messages.is_empty();
         let (written, publication) =
-            commit_order::write(&self.node, txn, latches, delegation, has_messages, deadline).await?;
+            commit_order::write(&self.node, txn, latches, delegation, has_messages, optimistic.context())
+                .await?;
         self.publication = publication;
 
         let Some(written) = optimistic.unless_conflict(written) else { return Ok(false) };

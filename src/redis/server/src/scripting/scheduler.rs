@@ -27,8 +27,7 @@ use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
 use quorate_node::deadline::Deadline;
 use quorate_node::limits::WORKER_EXTENSION_MAX;
-use quorate_node::routing::Requesters;
-use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
+use quorate_node::{Attempted, OptimisticTxn, OptimisticWork, RequestContext, Requesters};
 use quorate_primitives::key::Key;
 use quorate_primitives::task;
 use quorate_state::command::Condition;
@@ -256,7 +255,7 @@ impl ScriptScheduler {
             let single = ScriptJob::new(
                 job.actor.clone(),
                 vec![step.clone()],
-                Instant::now() + node.request_timeout(),
+                job.requesters.until(Instant::now() + node.request_timeout()),
             );
             let result = self.run(node, Arc::new(single)).await;
             let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
@@ -377,8 +376,10 @@ impl ScriptScheduler {
             expiring_hashes: Vec::new(),
             runs: 0,
         };
-        let optimistic = node.begin_optimistic(Deadline::on_worker(deadline, node.request_timeout()));
-        Requesters::joined(jobs.iter().map(|job| &job.requesters)).scope(optimistic.run(batch)).await
+        let requesters = Requesters::joined(jobs.iter().map(|job| &job.requesters));
+        node.begin_optimistic(Deadline::on_worker(deadline, node.request_timeout()), &requesters)
+            .run(batch)
+            .await
     }
 }
 
@@ -501,7 +502,7 @@ impl OptimisticWork for ScriptBatch<'_> {
         }
 
         // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction aborts.
-        if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline.at()).await.unwrap_or(true)
+        if !watched.is_empty() && !node.are_unchanged(watched, optimistic.context()).await.unwrap_or(true)
         // A null array is the reply of an `EXEC` that `WATCH` has aborted.
         {
             return Err(Value::NullArray.into());
@@ -559,15 +560,15 @@ pub(super) fn panicked() -> Value {
 
 impl ScriptJob {
     /// Returns a job of a client of this node, outside a transaction.
-    pub(super) fn new(actor: Actor, steps: Vec<JobStep>, deadline: Instant) -> Self {
+    pub(super) fn new(actor: Actor, steps: Vec<JobStep>, request: RequestContext<'_>) -> Self {
         Self {
             actor,
             steps,
             watched: Vec::new(),
             is_transaction: false,
             delegator: None,
-            requesters: Requesters::current(),
-            deadline,
+            requesters: request.requesters.clone(),
+            deadline: request.deadline,
         }
     }
 

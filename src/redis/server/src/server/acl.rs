@@ -69,7 +69,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
         }
         (b"deluser", names) => {
             let is_named = |user: &User| names.iter().any(|name| name == user.name().as_bytes());
-            let count = users.delete(&caller, is_named).await?;
+            let count = users.delete(&call.session.requesters, &caller, is_named).await?;
             enforce(call);
             Value::count(count)
         }
@@ -93,7 +93,8 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
         }
         (b"load", []) => {
             file()?;
-            change_own_user(call, &caller, users.load_file(&caller)).await?;
+            let requesters = call.session.requesters.clone();
+            change_own_user(call, &caller, users.load_file(&requesters, &caller)).await?;
             Value::OK
         }
         (b"log", [option]) if is_keyword(option, "reset") => {
@@ -123,7 +124,8 @@ fn caller(call: &mut Call<'_>) -> Result<Caller, Value> {
 
 async fn set_user(call: &mut Call<'_>, name: &[u8], rules: &[Bytes]) -> Result<(), Value> {
     let caller = caller(call)?;
-    let change = call.node.users().set(&caller, name, rules);
+    let requesters = call.session.requesters.clone();
+    let change = call.node.users().set(&requesters, &caller, name, rules);
     if name == caller.name().as_bytes() {
         return change_own_user(call, &caller, change).await;
     }

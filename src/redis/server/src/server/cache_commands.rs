@@ -5,7 +5,6 @@ use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::protocol::Value;
 use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::Invalidation;
-use tokio::time::Instant;
 
 use super::Call;
 
@@ -25,7 +24,7 @@ pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
         }
         _ => return syntax_error(),
     };
-    match call.node.invalidate(all, Instant::now() + call.node.request_timeout()).await {
+    match call.node.invalidate(all, call.session.request(call.node)).await {
         Ok(()) => Value::OK,
         Err(error) => errors::to_reply(&error),
     }

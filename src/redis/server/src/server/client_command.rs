@@ -269,7 +269,7 @@ fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
     let mut killed = 0;
     for client in all.iter().filter(is_selected) {
         if client.id == me {
-            call.session.closing = true
+            call.session.quit()
         } else {
             clients.kill(client)
         }

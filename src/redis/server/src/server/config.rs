@@ -20,7 +20,6 @@ use quorate_config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENT
 use quorate_config::saves::SavePoints;
 use quorate_node::errors::partly_applied;
 use quorate_telemetry::limits::SLOW_KEPT_MAX;
-use tokio::time::Instant;
 
 use super::{Call, help, number, subcommand_error};
 use crate::limits::TRACKED_KEYS_CEILING;
@@ -234,7 +233,7 @@ async fn set_replicated(call: &mut Call<'_>, changes: &[SettingChange]) -> Resul
         super::acl::set_default_password(call, password).await?;
     }
     let Some(validated) = validated else { return Ok(()) };
-    match call.node.settings().commit(validated, Instant::now() + call.node.request_timeout()).await {
+    match call.node.settings().commit(validated, call.session.request(call.node)).await {
         Ok(()) => Ok(()),
         Err(error) if password.is_some() => Err(partly_applied(error).into()),
         Err(error) => Err(refusal(error)),

@@ -45,7 +45,7 @@ pub(crate) fn echo(arguments: &[Bytes]) -> Value {
 }
 
 pub(super) fn quit(call: &mut Call<'_>) -> Value {
-    call.session.closing = true;
+    call.session.quit();
     Value::OK
 }
 

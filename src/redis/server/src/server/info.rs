@@ -307,7 +307,7 @@ async fn keys(call: &Call<'_>) -> InfoLines {
     };
     let deadline = Instant::now() + VIEW_TIMEOUT;
     let counted = async {
-        let counts = call.node.count(scope, deadline).await?;
+        let counts = call.node.count(scope, call.session.requesters.until(deadline)).await?;
         call.node.namespaces().catch_up_with_groups(deadline).await.map(|_| counts)
     };
     match counted.await {

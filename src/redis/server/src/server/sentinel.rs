@@ -17,6 +17,7 @@ use crate::RespShared;
 use crate::pubsub::SWITCH_MASTER;
 use crate::reply::quoted;
 use crate::session::ListenerKind;
+use quorate_node::routing::Ending;
 
 const HELP: &[&str] = &[
     "CKQUORUM <master-name>",
@@ -47,7 +48,7 @@ pub(crate) fn publish_switch(shared: &RespShared, old_address: &str, new_address
 pub(crate) fn disconnect_clients(shared: &RespShared) {
     let listeners = shared.broker.subscriber_ids(&Bytes::from_static(SWITCH_MASTER.as_bytes()));
     for client in shared.standalone.all().iter().filter(|client| !listeners.contains(&client.id)) {
-        client.presence.end();
+        client.presence.record(Ending::Left);
     }
 }
 

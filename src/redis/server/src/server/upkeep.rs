@@ -47,7 +47,7 @@ pub(super) fn lastsave(call: &Call<'_>) -> Value {
 pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
     // `CLIENT UNBLOCK` has ended the wait, but the shutdown continues.
     if call.session.blocked.take().is_some() {
-        call.session.closing = true;
+        call.session.quit();
         return Ok(());
     }
 

@@ -18,7 +18,7 @@ use quorate_commands::planners;
 use quorate_commands::planners::spec::{KeyPositions, Property};
 use quorate_commands::protocol::parse::Frame;
 use quorate_config::Config;
-use quorate_node::{JsonCommands, RedisCommands as _};
+use quorate_node::{JsonCommands, RedisCommands as _, RequestContext, Requesters};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::{Key, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_primitives::time::UnixTime;
@@ -170,7 +170,7 @@ impl<'a> Loader<'a> {
         if copied.entry.as_ref().map_or(0, Entry::uncompressed_bytes) > chunk_bytes() {
             for chunk in ImportChunk::split(TxnId(random::bits128()), copied, chunk_bytes()) {
                 self.node
-                    .import_chunk(chunk, true, Instant::now() + FIRST_START_TIMEOUT)
+                    .import_chunk(chunk, true, RequestContext::internal(Instant::now() + FIRST_START_TIMEOUT))
                     .await
                     .map_err(failed)?;
             }
@@ -203,8 +203,12 @@ impl<'a> Loader<'a> {
     /// Shifts all expiry times back to their original values, which deletes the keys and fields
     /// that have expired.
     async fn restore_expiry_times(&mut self) -> Result<(), Failure> {
-        let namespaces =
-            self.node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
+        let namespaces = self
+            .node
+            .namespaces()
+            .list(RequestContext::internal(Instant::now() + FIRST_START_TIMEOUT))
+            .await
+            .map_err(failed)?;
         for namespace in namespaces {
             self.select(namespace.db.to_string().into()).await?;
 
@@ -289,7 +293,10 @@ impl<'a> Loader<'a> {
         (self.queued_bytes, self.queued_commands, self.spans_databases) = (0, 0, false);
         let keys = std::mem::take(&mut self.keys);
         let commands = std::mem::take(&mut self.commands);
-        self.node.import(keys, true, Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
+        self.node
+            .import(keys, true, RequestContext::internal(Instant::now() + FIRST_START_TIMEOUT))
+            .await
+            .map_err(failed)?;
         let batches = commands.into_iter().map(|(database, commands)| self.execute_in(database, commands));
         try_join_all(batches).await.map(drop)
     }
@@ -307,6 +314,7 @@ impl<'a> Loader<'a> {
         commands.insert(0, vec!["SELECT".into(), database]);
         let names: Vec<Bytes> = commands.iter().map(|command| command[0].clone()).collect();
         let request = JsonCommands {
+            requesters: Requesters::NONE.clone(),
             caller: Caller::unchecked(User::open_default()),
             commands,
             is_transaction: false,

@@ -24,6 +24,7 @@ use quorate_config::namespace::EvictionPolicy;
 use quorate_config::online::EVICTION_POLICY;
 use quorate_config::resource_plan::VALUE_COPIES;
 use quorate_config::units::format_bytes;
+use quorate_node::RequestContext;
 use quorate_node::storage::{DirectoryLock, Generation};
 use quorate_primitives::{blocking, durable};
 use tokio::time::{Instant, sleep};
@@ -205,12 +206,16 @@ async fn load(node: &ClusterNode, files: &RedisFiles, policy: EvictionPolicy) ->
         sleep(FIRST_START_READY_POLL).await;
     }
     Loader::new(node, files.has_commands).load(&files.paths).await?;
-    let namespaces = node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
+    let namespaces = node
+        .namespaces()
+        .list(RequestContext::internal(Instant::now() + FIRST_START_TIMEOUT))
+        .await
+        .map_err(failed)?;
 
     // Eviction may have been off during the import, so store the configured policy for the new cluster.
     let changes = SettingChanges::from([(EVICTION_POLICY.to_owned(), Some(policy.name().to_owned()))]);
     node.settings()
-        .change(&changes, TinyMemory::Refused, Instant::now() + FIRST_START_TIMEOUT)
+        .change(&changes, TinyMemory::Refused, RequestContext::internal(Instant::now() + FIRST_START_TIMEOUT))
         .await
         .map_err(failed)?;
     Ok((namespaces.iter().map(|view| view.keys).sum(), namespaces.iter().map(|view| view.bytes).sum()))

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_node::Requesters;
 use quorate_test_resp::Value;
 use tokio::time::sleep;
 
@@ -101,7 +102,7 @@ pub(super) fn many_clients(bench: &mut Bench) -> Result {
 /// others. That client uses database 7, whose namespace is named by its number.
 pub(super) fn full_namespace(bench: &mut Bench) -> Result {
     let quota = bench.spawn(1, |server| async move {
-        server.node.namespaces().change("7", |own| own.keys_max = Some(12)).await?;
+        server.node.namespaces().change(Requesters::NONE, "7", |own| own.keys_max = Some(12)).await?;
         Ok(())
     });
     bench.join("the quota is set", quota)?;

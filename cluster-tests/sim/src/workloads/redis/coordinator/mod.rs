@@ -5,6 +5,7 @@
 //! CPU.
 
 mod contention;
+mod late_commands;
 mod load;
 mod outages;
 mod recovery;
@@ -51,6 +52,7 @@ pub(crate) fn run_scenario(sim: &mut Simulation, scenario: Scenario) -> Result {
         Scenario::ContendedCrash => outages::contended_crash(bench),
         Scenario::LostQuorum => outages::lost_quorum(bench),
         Scenario::StalledDisk => outages::stalled_disk(bench),
+        Scenario::LateCommands => late_commands::late_commands(bench),
     }?;
     if !bench.unmet.is_empty() {
         return Err(Violation::new("coordinator", bench.unmet.join("; ")));

@@ -40,7 +40,7 @@ impl Overlay {
             KeyspaceOp::MemoryStats => Ok(keyspace::memory_stats(&self.node)),
             KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
             KeyspaceOp::FlushAll => {
-                let counts = self.runtime.block_on(self.node.count(Scope::All, self.deadline));
+                let counts = self.runtime.block_on(self.node.count(Scope::All, self.reading()));
                 let mut namespaces: BTreeSet<_> = self.or_fail(counts)?.into_keys().collect();
                 namespaces.extend(self.scratch.presence().map(|own| own.key.namespace()));
                 self.flush(namespaces)
@@ -57,7 +57,7 @@ impl Overlay {
             let unchanged_ms = self.scratch.time_ms().ms_since(entry.modified_ms);
             self.runtime.block_on(keyspace::key_statistic(&self.node, key, statistic, unchanged_ms))
         } else {
-            self.runtime.block_on(keyspace::stored_key_statistic(&self.node, key, statistic, self.deadline))
+            self.runtime.block_on(keyspace::stored_key_statistic(&self.node, key, statistic, self.reading()))
         };
         self.or_fail(reply)
     }
@@ -95,7 +95,7 @@ impl Overlay {
         self.check_time().map_err(Value::err)?;
         let consistency = Consistency::Linearizable;
         let scan = Scan { namespace, scope, cursor, limit, values: false, consistency };
-        let page = self.runtime.block_on(self.node.scan_prefix(scan, prefix, self.deadline));
+        let page = self.runtime.block_on(self.node.scan_prefix(scan, prefix, self.reading()));
         let page = self.or_fail(page)?;
         let keys = page.found.into_iter().map(|(key, _)| key).filter(|key| !self.scratch.has(key));
         Ok((keys.collect(), page.next))
@@ -138,7 +138,7 @@ impl Overlay {
         own.retain(|key| page.contains(&Position::of(key).to_number()));
         if let Some(kind) = plan.kind.as_deref() {
             own.retain(|key| type_of(self.scratch.entry(key, &ValuePart::Metadata).as_ref()) == kind);
-            let filtered = filter_by_type(&self.node, keys, kind, Consistency::Linearizable, self.deadline);
+            let filtered = filter_by_type(&self.node, keys, kind, Consistency::Linearizable, self.reading());
             let filtered = self.runtime.block_on(filtered);
             keys = self.or_fail(filtered)?;
         }
@@ -157,7 +157,7 @@ impl Overlay {
 
     fn count_keys(&mut self, scope: Scope) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let counts = self.runtime.block_on(self.node.count(scope, self.deadline));
+        let counts = self.runtime.block_on(self.node.count(scope, self.reading()));
         let stored = self.or_fail(counts)?.get(&namespace).map_or(0, |count| count.keys) as i64;
         let own = self.scratch.presence().filter(|own| own.key.namespace() == namespace);
         let added: i64 = own.map(|own| i64::from(own.exists) - i64::from(own.existed)).sum();
@@ -166,7 +166,7 @@ impl Overlay {
 
     fn random_key(&mut self, scope: Scope) -> Result<Value, Value> {
         let namespace = self.context.namespace;
-        let stored = self.runtime.block_on(self.node.random_key(namespace, scope, self.deadline));
+        let stored = self.runtime.block_on(self.node.random_key(namespace, scope, self.reading()));
 
         // The script may have deleted a key that the overlay holds, so such a key is not accepted here.
         let mut found = self.or_fail(stored)?.filter(|key| !self.scratch.has(key));
@@ -229,7 +229,7 @@ impl Overlay {
         for keys in candidates.chunks(SCRIPT_FLUSH_READ_KEYS) {
             self.check_time().map_err(|limit| self.fail(Value::err(limit)))?;
             let found =
-                self.runtime.block_on(self.node.read_many(keys.iter().map(read).collect(), self.deadline));
+                self.runtime.block_on(self.node.read_many(keys.iter().map(read).collect(), self.reading()));
             for (&key, found) in keys.iter().zip(found) {
                 let lock = self.or_fail(found)?.entry.filter(|entry| !entry.value.is_empty());
                 locks.extend(lock.map(|lock| (key.clone(), lock.version)));

@@ -12,7 +12,7 @@
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
-use quorate_node::Read;
+use quorate_node::{Read, RequestContext};
 use quorate_primitives::key::Key;
 use quorate_state::collection::CollectionCall;
 use quorate_state::command::{Command, Condition, MoveElement, MoveMember, Rejection, Reply};
@@ -180,7 +180,7 @@ impl Overlay {
     async fn read_current(&mut self, key: &Key, part: ValuePart) -> Result<Option<Entry>, Value> {
         let read =
             Read { key: key.clone(), consistency: Consistency::Linearizable, max_staleness: None, part };
-        let entry = self.node.read(read, self.deadline).await?.entry;
+        let entry = self.node.read(read, RequestContext::internal(self.deadline)).await?.entry;
         self.note_version(key, entry.as_ref());
         Ok(entry)
     }

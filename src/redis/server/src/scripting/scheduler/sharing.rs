@@ -24,8 +24,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_node::deadline::Deadline;
-use quorate_node::routing::Requesters;
-use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
+use quorate_node::{Attempted, OptimisticTxn, OptimisticWork, Requesters};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::batching::{Batches, Execution};
@@ -165,7 +164,7 @@ impl ScriptScheduler {
         let jobs = scripts.iter().map(|(_, queued)| queued.job.clone()).collect();
         let batch = SharedBatch { scheduler: &self, node: &node, jobs };
         let requesters = Requesters::joined(scripts.iter().map(|(_, queued)| &queued.job.requesters));
-        let attempt = requesters.scope(node.begin_optimistic(Deadline::fixed(deadline)).run(batch));
+        let attempt = node.begin_optimistic(Deadline::fixed(deadline), &requesters).run(batch);
         let results = match AssertUnwindSafe(attempt).catch_unwind().await {
             Ok(Ok(results)) => results,
             Ok(Err(BatchFailure { reply, fault: BatchFault::Unknown })) => vec![Err(reply); scripts.len()],

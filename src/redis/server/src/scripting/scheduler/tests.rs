@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_cluster::testing::TestCluster;
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
+use quorate_node::Requesters;
 use quorate_primitives::time::UnixTime;
 use quorate_runtime::task_supervision;
 
@@ -41,7 +42,7 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
         watched: Vec::new(),
         is_transaction: false,
         delegator: None,
-        requesters: Requesters::default(),
+        requesters: Requesters::NONE.clone(),
         deadline: Instant::now() + Duration::from_secs(600),
     })
 }

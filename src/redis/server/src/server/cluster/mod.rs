@@ -10,7 +10,6 @@ use quorate_config::Consistency;
 use quorate_node::{Scan, Scope};
 use quorate_primitives::limits::SCAN_KEYS_MAX;
 use quorate_primitives::slot::{SLOTS, Slot, slot_of};
-use tokio::time::Instant;
 use topology::ClusterReport;
 
 use super::{Call, help, number, subcommand_error};
@@ -110,8 +109,7 @@ fn slot(arg: &Bytes) -> Result<Slot, Value> {
 }
 
 async fn count_keys(call: &Call<'_>, arg: &Bytes) -> Result<Value, Value> {
-    let usage =
-        call.node.count(Scope::Slot(slot(arg)?), Instant::now() + call.node.request_timeout()).await?;
+    let usage = call.node.count(Scope::Slot(slot(arg)?), call.session.request(call.node)).await?;
     Ok(Value::count(usage.get(&call.context.namespace).map_or(0, |usage| usage.keys)))
 }
 
@@ -125,6 +123,6 @@ async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Result<Value, Valu
     let namespace = call.context.namespace;
     let consistency = Consistency::Linearizable;
     let scan = Scan { namespace, scope, cursor: 0, limit, values: false, consistency };
-    let page = call.node.scan(scan, Instant::now() + call.node.request_timeout()).await?;
+    let page = call.node.scan(scan, call.session.request(call.node)).await?;
     Ok(Value::Array(matching(None, page.found.into_iter().map(|(key, _)| key)).collect()))
 }

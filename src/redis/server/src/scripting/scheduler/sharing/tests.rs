@@ -12,6 +12,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
+use quorate_node::RequestContext;
 use quorate_primitives::time::UnixTime;
 use tokio::time::timeout;
 
@@ -79,7 +80,11 @@ fn job(text: &str, number: usize) -> ScriptJob {
     };
     let caller = Ok(Caller::unchecked(User::open_default()));
     let actor = Actor { caller, slot: None, origin: Origin::remote(Weak::new()) };
-    ScriptJob::new(actor, vec![JobStep::new(context, StepWork::Script(call))], Instant::now() + LONG)
+    ScriptJob::new(
+        actor,
+        vec![JobStep::new(context, StepWork::Script(call))],
+        RequestContext::internal(Instant::now() + LONG),
+    )
 }
 
 fn increments(numbers: Range<usize>) -> Vec<ScriptJob> {
