@@ -88,6 +88,17 @@ pub(super) trait ConnectionEnd: Sync {
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason>;
 }
 
+/// A stream in use. However it ends, it discards its unsent data, unless the transport is shutting down.
+struct InUse<'a>(&'a mut PeerStream, &'a TransportContext);
+
+impl Drop for InUse<'_> {
+    fn drop(&mut self) {
+        if self.1.is_stopped() {
+            self.0.set_discards_on_close(false);
+        }
+    }
+}
+
 /// Runs a connection until it ends. Dropping this future also closes the connection.
 pub(super) async fn drive(
     stream: &mut PeerStream,
@@ -95,7 +106,9 @@ pub(super) async fn drive(
     end: &impl ConnectionEnd,
     context: &TransportContext,
 ) -> CloseReason {
-    match stream {
+    stream.set_discards_on_close(true);
+    let in_use = InUse(stream, context);
+    match in_use.0 {
         PeerStream::Tcp(stream) => {
             let (mut input, mut output) = stream.split();
             drive_both(&mut input, &mut output, reader, end, context).await

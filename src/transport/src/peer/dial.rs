@@ -301,6 +301,7 @@ async fn send_call(
 /// Sends one call on a connection that carries no other calls, and waits for its response.
 pub(super) async fn exchange(dialled: &mut Dialled, addr: &str, call: PeerFrame) -> Result<Bytes, CallError> {
     let Dialled { stream, reader, .. } = dialled;
+    stream.set_discards_on_close(true);
     let lost = |error: CloseReason| CallError::Lost(format!("{addr}: {error}"));
     stream.write_all(&call.to_bytes()).await.map_err(|error| lost(error.into()))?;
     stream.flush().await.map_err(|error| lost(error.into()))?;

@@ -236,7 +236,7 @@ async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundCo
         never = poll_only_when_woken(renewal) => never,
     };
 
-    if matches!(ended, CloseReason::Closed) {
+    if ended.is_disconnect() {
         tracing::debug!(node = inbound.node, lane = ?inbound.lane, "a peer closed its connection");
     } else {
         tracing::warn!(node = inbound.node, lane = ?inbound.lane, %ended, "closed a peer's connection");

@@ -19,6 +19,7 @@
 //!   delay other messages by at most one fragment and the contents of the socket buffers.
 //! - Every call ends within its timeout plus the measured round trip, or at most a second after its last
 //!   fragment.
+//! - A connection that this node closes discards its unsent data, except at [shutdown](Transport::shutdown).
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_config::limits::NODES_MAX;
+use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
@@ -164,12 +165,7 @@ impl PeerStream {
 
     /// Registers the socket with the current runtime, so that it no longer needs the one that accepted it.
     pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
-        let tcp = match self {
-            Self::Tcp(tcp) => tcp,
-            Self::Tls(tls, _) => tls.get_mut().0,
-            #[cfg(feature = "simulation")]
-            Self::Simulated(_) => return Ok(()),
-        };
+        let Some(tcp) = self.tcp() else { return Ok(()) };
         // A TLS stream cannot be rebuilt from its parts, so the socket is replaced with a duplicate.
         let duplicate = tcp.as_fd().try_clone_to_owned()?;
         *tcp = TcpStream::from_std(duplicate.into())?;
@@ -183,6 +179,24 @@ impl PeerStream {
             Self::Tls(..) => Ok(()),
             #[cfg(feature = "simulation")]
             Self::Simulated(_) => Ok(()),
+        }
+    }
+
+    /// Sets whether closing the socket resets the connection and discards what it has not delivered. The
+    /// kernel would otherwise deliver that after a partition, when its calls have long counted as lost.
+    pub(super) fn set_discards_on_close(&mut self, discards: bool) {
+        if let Some(tcp) = self.tcp() {
+            // Some systems refuse this once the connection has been reset, and then nothing is left to send.
+            let _ = set_socket_linger(tcp, discards.then_some(Duration::ZERO));
+        }
+    }
+
+    fn tcp(&mut self) -> Option<&mut TcpStream> {
+        match self {
+            Self::Tcp(tcp) => Some(tcp),
+            Self::Tls(tls, _) => Some(tls.get_mut().0),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => None,
         }
     }
 

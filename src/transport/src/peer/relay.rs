@@ -17,25 +17,33 @@ use super::network_backend::PeerStream;
 use super::options::{READ_BUFFER_BYTES, RELAY_IDLE_TIMEOUT};
 use crate::limits::scaled;
 
-/// Copies both directions until one of them ends, or the CA of either end is removed.
-pub(super) async fn splice(one: PeerStream, other: PeerStream, heartbeat: Duration) -> io::Result<()> {
+/// Copies both directions until one of them ends, or the CA of either end is removed. Unless an end has
+/// closed its connection in order, the bytes that still wait here are discarded.
+pub(super) async fn splice(mut one: PeerStream, mut other: PeerStream, heartbeat: Duration) -> CloseReason {
     let idle_max = scaled(RELAY_IDLE_TIMEOUT, heartbeat);
     let (one_distrusted, other_distrusted) = (one.distrusted(), other.distrusted());
-    let (from_one, to_one) = split(one);
-    let (from_other, to_other) = split(other);
+    one.set_discards_on_close(true);
+    other.set_discards_on_close(true);
     let copy_both = async {
+        let (from_one, to_one) = split(&mut one);
+        let (from_other, to_other) = split(&mut other);
         tokio::select! {
             ended = copy(from_one, to_other, idle_max) => ended,
             ended = copy(from_other, to_one, idle_max) => ended,
         }
     };
 
-    tokio::select! {
+    let ended = tokio::select! {
         biased;
-        () = poll_only_when_woken(one_distrusted) => Err(io::Error::other(CloseReason::Distrusted)),
-        () = poll_only_when_woken(other_distrusted) => Err(io::Error::other(CloseReason::Distrusted)),
-        ended = copy_both => ended,
+        () = poll_only_when_woken(one_distrusted) => CloseReason::Distrusted,
+        () = poll_only_when_woken(other_distrusted) => CloseReason::Distrusted,
+        ended = copy_both => ended.map_or_else(CloseReason::from, |()| CloseReason::Closed),
+    };
+    if matches!(ended, CloseReason::Closed) {
+        one.set_discards_on_close(false);
+        other.set_discards_on_close(false);
     }
+    ended
 }
 
 async fn copy(

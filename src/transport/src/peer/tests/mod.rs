@@ -2,6 +2,7 @@
 
 mod ca_rotation;
 mod calls;
+mod closing;
 mod duplicate;
 mod failures;
 mod handshake;

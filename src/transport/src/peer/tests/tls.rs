@@ -18,13 +18,13 @@ use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use crate::tls::{Dialer, Security};
 
 /// A CA and its issued certificates, in a temporary directory.
-struct TestCa {
+pub(super) struct TestCa {
     dir: TempDir,
     authority: CertificateAuthority,
 }
 
 impl TestCa {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         // Use a unique name: two CAs with the same name differ only in their signatures.
         let authority = CertificateAuthority::new(&dir.path().display().to_string(), for_hours(24)).unwrap();
@@ -46,7 +46,7 @@ impl TestCa {
         Net::Tls(Security::load(&config).unwrap().peers().unwrap())
     }
 
-    fn node(&self) -> Net {
+    pub(super) fn node(&self) -> Net {
         self.net(CertificatePurpose::Node, 24)
     }
 
