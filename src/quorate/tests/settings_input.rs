@@ -129,7 +129,7 @@ fn bundle_with_an_unreadable_certificate_is_refused_by_node_and_client() {
         assert!(error.contains(reason), "{error}");
     }
 
-    let der = quorate_client::pem::certificates(ca.as_bytes()).unwrap()[0].to_vec();
+    let der = quorate_transport::tls::pem::certificates(ca.as_bytes()).unwrap()[0].to_vec();
     dir.write("ca.pem", [ca.as_bytes(), der.as_slice()].concat());
     dir.run(validate, &[]).refused_with("one of its certificates is DER");
 }

@@ -63,8 +63,8 @@ mod many;
 mod near_cache;
 mod operation;
 mod options;
-#[doc(hidden)]
-pub mod pem;
+#[expect(unreachable_pub, reason = "the transport's crate exports the same file")]
+mod pem;
 mod pool;
 mod problem_type;
 mod random;

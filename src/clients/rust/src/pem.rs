@@ -1,4 +1,5 @@
-//! The reader of all PEM files, for this client and for the server. It is not part of the stable API.
+//! The reader of all PEM files, for the client and for the server. The transport's crate compiles it through
+//! a symbolic link, so that neither crate depends on the other.
 //!
 //! rustls skips whatever it does not recognise, so on its own it can drop a CA from a bundle without an
 //! error. This reader returns every certificate of a file, or refuses the file. No error quotes the file,

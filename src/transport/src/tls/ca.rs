@@ -2,12 +2,13 @@
 //!
 //! It does no I/O and reads no clock: the caller provides the time and handles the files.
 
-use quorate_client::pem::{self, PemError};
 use quorate_runtime::random;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SerialNumber,
 };
+
+use super::pem::{self, PemError};
 
 /// The validity period of a certificate, in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

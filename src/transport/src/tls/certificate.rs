@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
-use quorate_client::pem::{self, PemError};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::pem::{self, PemError};
 
 /// The parts of a certificate that people and alerts need.
 #[derive(Debug, Clone, PartialEq, Eq)]

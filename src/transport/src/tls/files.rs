@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use quorate_client::pem;
 use quorate_config::TlsFiles;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
+use super::pem;
 use crate::limits::TLS_FILE_BYTES_MAX;
 
 /// The content of a certificate's files (certificate, private key and optional CAs) at the time they were

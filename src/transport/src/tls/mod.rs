@@ -20,6 +20,7 @@ mod identity;
 mod listener;
 mod metrics;
 mod peer_verifier;
+pub mod pem;
 mod rustls_config;
 mod session;
 mod stream;

@@ -1,0 +1,1 @@
+../../../clients/rust/src/pem.rs
