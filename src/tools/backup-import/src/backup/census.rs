@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cli_io::error::Failure;
+use quorate_cli_io::text_format::plural;
 use quorate_primitives::key::NamespaceId;
 use quorate_state::map::CopiedKey;
-
-use super::{Failure, plural};
 
 /// The number of keys in each namespace.
 #[derive(Debug, Default)]

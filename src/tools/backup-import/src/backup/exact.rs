@@ -23,7 +23,7 @@ use quorate_state::rdb::dump_libraries;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::library_code;
+use super::stored::library_code;
 use crate::bulk_writer::KeySender;
 use crate::functions::function_command;
 use crate::limits::RESTORE_LOCK_BATCH_KEYS;
