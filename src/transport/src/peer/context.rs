@@ -17,47 +17,47 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Lane;
-use super::absence::Absences;
-use super::handshake::{HandshakeError, check_version};
-use super::incompatibility::IncompatiblePeers;
-use super::liveness::EventLoop;
-use super::moves::KnownMoves;
-use super::network_backend::Net;
+use super::calls::renewal::Renewals;
+use super::health::absence::Absences;
+use super::health::liveness::EventLoop;
+use super::health::quick_rate::QuickRate;
+use super::health::status::StatusExchange;
+use super::identity::handshake::{HandshakeError, check_version};
+use super::identity::incompatibility::IncompatiblePeers;
+use super::identity::moves::KnownMoves;
+use super::identity::quarantine::Quarantine;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, QUICK_ROUND_TRIP_MS, Tuning};
-use super::quarantine::Quarantine;
-use super::quick_rate::QuickRate;
-use super::renewal::Renewals;
-use super::routes::Route;
+use super::routing::routes::Route;
 use super::stats::Counters;
-use super::status::StatusExchange;
+use super::wire::network_backend::Net;
 use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
 
 /// The shared state of all tasks of a transport.
 #[derive(Debug)]
-pub(super) struct TransportContext {
-    pub(super) node: NodeId,
-    pub(super) net: Net,
-    pub(super) tuning: Tuning,
-    pub(super) counters: Counters,
-    pub(super) task_monitor: TaskMonitor,
+pub(crate) struct TransportContext {
+    pub(crate) node: NodeId,
+    pub(crate) net: Net,
+    pub(crate) tuning: Tuning,
+    pub(crate) counters: Counters,
+    pub(crate) task_monitor: TaskMonitor,
     /// The heartbeat interval.
-    pub(super) heartbeat: Duration,
+    pub(crate) heartbeat: Duration,
     /// Whether this node's event loop makes progress.
-    pub(super) event_loop: EventLoop,
-    pub(super) absences: Absences,
-    pub(super) status: StatusExchange,
-    pub(super) quick_rate: QuickRate,
+    pub(crate) event_loop: EventLoop,
+    pub(crate) absences: Absences,
+    pub(crate) status: StatusExchange,
+    pub(crate) quick_rate: QuickRate,
     /// The nodes that are refused because they have run in two processes at once.
-    pub(super) quarantine: Quarantine,
-    pub(super) incompatible_peers: IncompatiblePeers,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) incompatible_peers: IncompatiblePeers,
     /// The oldest protocol version with which this node communicates.
-    pub(super) oldest_version: AtomicU16,
-    pub(super) moves: KnownMoves,
+    pub(crate) oldest_version: AtomicU16,
+    pub(crate) moves: KnownMoves,
     /// Coordinates the replacement of connections after a change of certificates.
-    pub(super) renewals: Renewals,
+    pub(crate) renewals: Renewals,
     /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
     /// that thread has started.
-    pub(super) liveness_runtime: OnceLock<Handle>,
+    pub(crate) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes, or its control lane goes down.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
@@ -68,7 +68,7 @@ pub(super) struct TransportContext {
 
 impl TransportContext {
     /// Returns the context of a node. Its tasks run on the current runtime.
-    pub(super) fn new(node: NodeId, net: Net, heartbeat: Duration, tuning: Tuning) -> Self {
+    pub(crate) fn new(node: NodeId, net: Net, heartbeat: Duration, tuning: Tuning) -> Self {
         Self {
             node,
             net,
@@ -96,61 +96,61 @@ impl TransportContext {
 
     /// Returns the measured round trip over the route to a peer, or zero if no route works. It is at most
     /// [`ROUND_TRIP_ADAPTED_MS_MAX`].
-    pub(super) fn round_trip(&self, peer: NodeId) -> Duration {
+    pub(crate) fn round_trip(&self, peer: NodeId) -> Duration {
         let measured_ms = self.status.routes().link(peer).round_trip_ms;
         Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
     /// Returns whether the direct link to a peer is in use, and fast enough for the quick rate.
-    pub(super) fn is_near(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_near(&self, peer: NodeId) -> bool {
         let link = self.status.routes().link(peer);
         link.route == Route::Direct && link.direct_ms.is_some_and(|ms| ms < QUICK_ROUND_TRIP_MS)
     }
 
     /// Returns the timeout of one attempt to connect to a peer. It grows with the round trip. With a fixed
     /// timeout a slow route could never connect, but would stay chosen because its probes succeed.
-    pub(super) fn dial_timeout(&self, peer: NodeId) -> Duration {
+    pub(crate) fn dial_timeout(&self, peer: NodeId) -> Duration {
         self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
     }
 
     /// Returns the number of whole heartbeat intervals in the round trip to a peer.
-    pub(super) fn round_trip_intervals(&self, peer: NodeId) -> u32 {
+    pub(crate) fn round_trip_intervals(&self, peer: NodeId) -> u32 {
         self.round_trip(peer).div_duration_f64(self.heartbeat) as u32
     }
 
     /// Returns the longest pause between attempts to open the liveness connection, which probes the direct
     /// link. It is short, so that a restarted peer is found directly before it is found through a relay.
-    pub(super) fn probe_backoff(&self) -> Duration {
+    pub(crate) fn probe_backoff(&self) -> Duration {
         (self.heartbeat * 3 / 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
     }
 
     /// Refuses a peer whose build this node must not communicate with.
-    pub(super) fn check_version(&self, theirs: u16) -> Result<(), HandshakeError> {
+    pub(crate) fn check_version(&self, theirs: u16) -> Result<(), HandshakeError> {
         check_version(theirs, self.oldest_version.load(Ordering::Acquire))
     }
 
     /// Returns the cluster id of this node, or 0 if it has none yet.
-    pub(super) fn cluster(&self) -> u128 {
+    pub(crate) fn cluster(&self) -> u128 {
         self.cluster.get().copied().unwrap_or(0)
     }
 
     /// Sets the cluster id if it is not set yet. Returns whether the node now belongs to `cluster`. The id 0
     /// means "no cluster" and sets nothing.
-    pub(super) fn set_cluster(&self, cluster: u128) -> bool {
+    pub(crate) fn set_cluster(&self, cluster: u128) -> bool {
         cluster != 0 && *self.cluster.get_or_init(|| cluster) == cluster
     }
 
-    pub(super) fn is_same_cluster(&self, cluster: u128) -> bool {
+    pub(crate) fn is_same_cluster(&self, cluster: u128) -> bool {
         cluster != 0 && cluster == self.cluster()
     }
 
     /// Runs a task until it ends or the transport stops.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_for(Lane::Control, task);
     }
 
     /// Runs a task as [`Self::spawn`] does, on the runtime that drives the connections of `lane`.
-    pub(super) fn spawn_for(&self, lane: Lane, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_for(&self, lane: Lane, task: impl Future<Output = ()> + Send + 'static) {
         // The future is boxed so that all tasks have one type, which keeps the binary small.
         self.spawn_boxed(lane, Box::pin(task));
     }
@@ -171,7 +171,7 @@ impl TransportContext {
     }
 
     /// Runs a task as [`Self::spawn`] does. If it panics, the node is no longer ready.
-    pub(super) fn spawn_essential(
+    pub(crate) fn spawn_essential(
         &self,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
@@ -179,40 +179,40 @@ impl TransportContext {
         self.spawn(self.task_monitor.essential(name, task));
     }
 
-    pub(super) fn health_changed(&self) {
+    pub(crate) fn health_changed(&self) {
         self.health.send_modify(|changes| *changes += 1);
     }
 
     /// Returns a receiver that sees the changes of peers' states from now on.
-    pub(super) fn watch_health(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_health(&self) -> watch::Receiver<u64> {
         self.health.subscribe()
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
     /// Waits until all tasks have ended. Each of them holds a receiver of the stop signal.
-    pub(super) async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         self.stop.closed().await;
     }
 }
 
 /// Waits until the stop signal is `true` or its sender is dropped.
-pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     poll_only_when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).await;
 }
 
 /// The time at which something was last received or observed. Any task can read and write it.
 #[derive(Debug, Default)]
-pub(super) struct LastContact(AtomicU64);
+pub(crate) struct LastContact(AtomicU64);
 
 impl LastContact {
-    pub(super) fn record(&self, context: &TransportContext) {
+    pub(crate) fn record(&self, context: &TransportContext) {
         // The stored value is one more than the time, because 0 means never.
         let at_ms = context.started.elapsed().as_millis() as u64 + 1;
         self.0.fetch_max(at_ms, Ordering::Relaxed);
@@ -220,7 +220,7 @@ impl LastContact {
 
     /// Returns the time since something was last received, to the millisecond. Returns `None` if nothing ever
     /// was.
-    pub(super) fn ago(&self, context: &TransportContext) -> Option<Duration> {
+    pub(crate) fn ago(&self, context: &TransportContext) -> Option<Duration> {
         let at = Duration::from_millis(self.0.load(Ordering::Relaxed).checked_sub(1)?);
         Some(context.started.elapsed().saturating_sub(at))
     }

@@ -28,47 +28,20 @@
 //! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
 //!   that use the old one, without losing or reordering a call.
 
-mod absence;
-mod burst;
-mod connection;
+mod calls;
 mod context;
-mod dial;
-mod duplicate;
-mod echo;
-mod failure_detector;
-pub mod failure_detector_state;
-mod fragment;
-mod frame;
-mod handshake;
-mod inbound;
-mod incompatibility;
-mod lapse;
-mod link;
-mod liveness;
-#[cfg(feature = "simulation")]
-pub mod memory_net;
-mod moves;
-mod network_backend;
-mod newcomer;
+mod health;
+mod identity;
 mod options;
 mod peers;
-mod pending_calls;
-mod quarantine;
-mod quick_rate;
 #[cfg(test)]
 mod recording;
-mod relay;
-mod renewal;
-mod responder;
-mod routes;
-mod send_queue;
+mod routing;
 mod shared_state;
-#[cfg(feature = "simulation")]
-mod simulated_net;
 mod stats;
-mod status;
 #[cfg(test)]
 mod tests;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -83,23 +56,28 @@ use quorate_runtime::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub use self::duplicate::{Duplicate, Occupant};
-pub use self::failure_detector_state::{Evidence, Health, PeerState};
-use self::frame::HEADER_BYTES;
-use self::handshake::Hello;
-pub use self::incompatibility::Incompatibility;
-use self::link::CallOrder;
-pub use self::moves::{DirectoryMoves, Move, MoveId};
-pub use self::network_backend::Net;
-pub use self::newcomer::NewcomerRefusal;
+use self::calls::link::CallOrder;
+pub use self::calls::responder::Responder;
+use self::calls::{dial, inbound};
+pub use self::health::failure_detector_state::{self, Evidence, Health, PeerState};
+use self::health::{failure_detector, liveness, quick_rate};
+pub use self::identity::duplicate::{Duplicate, Occupant};
+use self::identity::handshake::Hello;
+pub use self::identity::incompatibility::Incompatibility;
+pub use self::identity::moves::{DirectoryMoves, Move, MoveId};
+pub use self::identity::newcomer::NewcomerRefusal;
+pub use self::identity::quarantine::DuplicatedNodes;
+use self::identity::{duplicate, quarantine};
 use self::options::Tuning;
-pub use self::quarantine::DuplicatedNodes;
-pub use self::responder::Responder;
-pub use self::routes::{Connectivity, LinkReport, PeerLink, Route};
+pub use self::routing::routes::{Connectivity, LinkReport, PeerLink, Route};
 use self::shared_state::TransportShared;
-#[cfg(feature = "simulation")]
-pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
+use self::wire::frame::HEADER_BYTES;
+#[cfg(feature = "simulation")]
+pub use self::wire::memory_net;
+pub use self::wire::network_backend::Net;
+#[cfg(feature = "simulation")]
+pub use self::wire::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 use crate::limits::{FRAME_BYTES_MAX, REQUEST_ROUND_TRIPS, ROUND_TRIP_ADAPTED_MS_MAX};
 
 /// A traffic class, which has its own connection between each pair of nodes. There are several, so that

@@ -14,17 +14,18 @@ use parking_lot::RwLock;
 use quorate_primitives::NodeId;
 use tokio::time::Instant;
 
+use super::calls::dial::FirstHop;
+use super::calls::link::{Link, Source};
 use super::context::{LastContact, TransportContext};
-use super::dial::FirstHop;
-use super::failure_detector::FailureDetector;
-use super::failure_detector_state::Health;
-use super::frame::PeerFrame;
-use super::link::{Link, Source};
+use super::health::failure_detector::FailureDetector;
+use super::health::failure_detector_state::Health;
+use super::health::status::StatusFlags;
 use super::options::{LAPSE_TICKS, quick_interval};
-use super::routes::Route;
+use super::routing::burst;
+use super::routing::routes::Route;
 use super::stats::PeerStats;
-use super::status::StatusFlags;
-use super::{CallError, Lane, burst};
+use super::wire::frame::PeerFrame;
+use super::{CallError, Lane};
 use crate::limits::QUICK_RATE_KEPT;
 
 #[derive(Debug)]
@@ -105,10 +106,10 @@ impl Peer {
 
 /// All peers by id.
 #[derive(Debug, Default)]
-pub(super) struct Peers(RwLock<BTreeMap<NodeId, Peer>>);
+pub(crate) struct Peers(RwLock<BTreeMap<NodeId, Peer>>);
 
 impl Peers {
-    pub(super) fn set(&self, context: &Arc<TransportContext>, node: NodeId, addr: &str) {
+    pub(crate) fn set(&self, context: &Arc<TransportContext>, node: NodeId, addr: &str) {
         let mut peers = self.0.write();
         let old = peers.get(&node);
         if context.is_stopped() || old.is_some_and(|peer| peer.addr == addr) {
@@ -122,7 +123,7 @@ impl Peers {
         }
     }
 
-    pub(super) fn remove(&self, context: &TransportContext, node: NodeId) {
+    pub(crate) fn remove(&self, context: &TransportContext, node: NodeId) {
         context.status.remove(node);
         if let Some(peer) = self.0.write().remove(&node) {
             peer.close("the peer was removed");
@@ -130,7 +131,7 @@ impl Peers {
     }
 
     /// Closes the open connections to some peers. Their links then try to connect again.
-    pub(super) fn disconnect(&self, is_affected: impl Fn(NodeId) -> bool) {
+    pub(crate) fn disconnect(&self, is_affected: impl Fn(NodeId) -> bool) {
         for (_, peer) in self.0.read().iter().filter(|(node, _)| is_affected(**node)) {
             for link in peer.links() {
                 link.redial();
@@ -138,13 +139,13 @@ impl Peers {
         }
     }
 
-    pub(super) fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         for peer in std::mem::take(&mut *self.0.write()).into_values() {
             peer.close("this node is shutting down");
         }
     }
 
-    pub(super) fn link(&self, node: NodeId, lane: Lane) -> Result<Arc<Link>, CallError> {
+    pub(crate) fn link(&self, node: NodeId, lane: Lane) -> Result<Arc<Link>, CallError> {
         let peers = self.0.read();
         let peer = peers.get(&node);
         let peer = peer.ok_or_else(|| CallError::NotSent(format!("no address is known for node {node}")))?;
@@ -155,16 +156,16 @@ impl Peers {
         }))
     }
 
-    pub(super) fn detector(&self, node: NodeId) -> Option<Arc<FailureDetector>> {
+    pub(crate) fn detector(&self, node: NodeId) -> Option<Arc<FailureDetector>> {
         self.0.read().get(&node).map(|peer| Arc::clone(&peer.detector))
     }
 
-    pub(super) fn health(&self) -> Vec<(NodeId, Health)> {
+    pub(crate) fn health(&self) -> Vec<(NodeId, Health)> {
         self.0.read().iter().map(|(&node, peer)| (node, peer.detector.health())).collect()
     }
 
     /// Ends one heartbeat interval of the failure detectors, and connects to the peers that are alive.
-    pub(super) fn count_silence(&self, context: &TransportContext) {
+    pub(crate) fn count_silence(&self, context: &TransportContext) {
         for (&node, peer) in self.0.read().iter() {
             let response_in = peer.control.has_pending_calls().then(|| context.round_trip_intervals(node));
             let dial = peer.detector.tick(context, response_in);
@@ -178,13 +179,13 @@ impl Peers {
     }
 
     /// Returns the peers whose failure detectors meet a condition.
-    pub(super) fn nodes_whose(&self, is_met: impl Fn(&FailureDetector) -> bool) -> BTreeSet<NodeId> {
+    pub(crate) fn nodes_whose(&self, is_met: impl Fn(&FailureDetector) -> bool) -> BTreeSet<NodeId> {
         self.0.read().iter().filter(|(_, peer)| is_met(&peer.detector)).map(|(&node, _)| node).collect()
     }
 
     /// Applies the routes for the next interval, and sends the statuses that are due. Returns those that must
     /// also be sent on the connections that the peer has opened.
-    pub(super) fn send_statuses(
+    pub(crate) fn send_statuses(
         &self,
         context: &Arc<TransportContext>,
         is_stalled: bool,
@@ -265,7 +266,7 @@ impl Peers {
 
     /// Sends an extra status to each peer that expects one, or `with_report` to all. Returns whether more
     /// may be due.
-    pub(super) fn send_extra_statuses(&self, context: &TransportContext, with_report: bool) -> bool {
+    pub(crate) fn send_extra_statuses(&self, context: &TransportContext, with_report: bool) -> bool {
         let lapse_after = quick_interval(context.heartbeat) * LAPSE_TICKS;
         let mut continues = false;
         for (&node, peer) in self.0.read().iter() {
@@ -284,21 +285,21 @@ impl Peers {
     }
 
     /// Ends the due ticks of the lapse detectors. Returns when the next one is due.
-    pub(super) fn count_quick_ticks(&self, context: &TransportContext) -> Option<Instant> {
+    pub(crate) fn count_quick_ticks(&self, context: &TransportContext) -> Option<Instant> {
         self.0.read().values().filter_map(|peer| peer.detector.quick_tick(context)).min()
     }
 
-    pub(super) fn addr(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn addr(&self, node: NodeId) -> Option<String> {
         self.0.read().get(&node).map(|peer| peer.addr.clone())
     }
 
-    pub(super) fn announce_cluster(&self) {
+    pub(crate) fn announce_cluster(&self) {
         for link in self.0.read().values().flat_map(Peer::links) {
             link.announce_cluster();
         }
     }
 
-    pub(super) fn stats(&self) -> Vec<PeerStats> {
+    pub(crate) fn stats(&self) -> Vec<PeerStats> {
         let mut stats: Vec<_> =
             self.0.read().values().flat_map(Peer::links).map(|link| link.stats()).collect();
         stats.sort_by_key(|peer| (peer.node, peer.lane as u8));

@@ -4,16 +4,17 @@ use bytes::{Bytes, BytesMut};
 use quorate_primitives::version::PROTOCOL_VERSION;
 use quorate_recording::{Recording, json, show};
 
-use super::duplicate::ProcessIdentity;
-use super::frame::{FrameKind, PeerFrame, Split, split};
-use super::handshake::{Hello, Welcome};
-use super::moves::DirectoryMoves;
-use super::moves::tests::{moved, pending};
+use super::Lane;
+use super::health::status::{Schedule, Status};
+use super::identity::duplicate::ProcessIdentity;
+use super::identity::handshake::{Hello, Welcome};
+use super::identity::moves::DirectoryMoves;
+use super::identity::moves::tests::{moved, pending};
+use super::identity::quarantine::{self, ChallengeResponse, DuplicatedNodes};
 use super::options::FRAGMENT_BYTES;
-use super::quarantine::{self, ChallengeResponse, DuplicatedNodes};
-use super::routes::Route;
-use super::status::{Schedule, Status};
-use super::{Lane, fragment};
+use super::routing::routes::Route;
+use super::wire::fragment;
+use super::wire::frame::{FrameKind, PeerFrame, Split, split};
 use crate::limits::FRAME_BYTES_MAX;
 
 /// Records an example of each kind of frame that a node accepts.

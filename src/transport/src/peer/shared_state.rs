@@ -12,59 +12,59 @@ use parking_lot::Mutex;
 use quorate_primitives::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
+use super::calls::responder::{Outbox, Responder};
 use super::context::TransportContext;
-use super::moves::DirectoryMoves;
-use super::network_backend::PeerListener;
-use super::newcomer::Newcomers;
+use super::identity::moves::DirectoryMoves;
+use super::identity::newcomer::Newcomers;
+use super::identity::quarantine::ChallengeResponse;
 use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
 use super::peers::Peers;
-use super::quarantine::ChallengeResponse;
-use super::responder::{Outbox, Responder};
+use super::wire::network_backend::PeerListener;
 use super::{CallError, CallOrigin, Handler, Lane, Service, TransportConfig};
 
 /// Returns whether a new connection is served. Otherwise it is closed unread.
-pub(super) type AcceptCondition = Arc<dyn Fn() -> bool + Send + Sync>;
+pub(crate) type AcceptCondition = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// The complete state of one transport.
-pub(super) struct TransportShared {
-    pub(super) context: Arc<TransportContext>,
-    pub(super) local_addr: SocketAddr,
-    pub(super) peers: Peers,
+pub(crate) struct TransportShared {
+    pub(crate) context: Arc<TransportContext>,
+    pub(crate) local_addr: SocketAddr,
+    pub(crate) peers: Peers,
     /// The accepted connections by number.
-    pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
+    pub(crate) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
     /// The highest connection number so far. Numbers start at 1, and calls to this node itself use 0.
-    pub(super) last_connection: AtomicU64,
-    pub(super) newcomers: Newcomers,
+    pub(crate) last_connection: AtomicU64,
+    pub(crate) newcomers: Newcomers,
     /// Limits the connections that this node relays between two of its peers.
-    pub(super) relay_permits: Arc<Semaphore>,
+    pub(crate) relay_permits: Arc<Semaphore>,
     /// The listener, until the accept loop takes it or it is closed.
-    pub(super) listener: Mutex<Option<PeerListener>>,
-    pub(super) accept_condition: Mutex<AcceptCondition>,
-    pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
+    pub(crate) listener: Mutex<Option<PeerListener>>,
+    pub(crate) accept_condition: Mutex<AcceptCondition>,
+    pub(crate) handler: Mutex<Option<Arc<dyn Handler>>>,
     /// Whether the handler has been set.
-    pub(super) is_serving: watch::Sender<bool>,
+    pub(crate) is_serving: watch::Sender<bool>,
 }
 
 /// The other end of an accepted connection.
-pub(super) struct AcceptedPeer {
-    pub(super) node: NodeId,
+pub(crate) struct AcceptedPeer {
+    pub(crate) node: NodeId,
     /// The number of the peer's process.
-    pub(super) process: u64,
+    pub(crate) process: u64,
     /// The moves of the peer's data directory, as of the handshake.
-    pub(super) moves: DirectoryMoves,
+    pub(crate) moves: DirectoryMoves,
     /// The class of traffic that the connection carries.
-    pub(super) lane: Lane,
+    pub(crate) lane: Lane,
     /// The frames that wait to be written to the peer.
-    pub(super) outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<Outbox>,
     /// The cluster id that the peer announced last.
-    pub(super) cluster: u128,
+    pub(crate) cluster: u128,
     /// The peer's response to the newest challenge that it has responded to. A challenge requests proof
     /// that a process still runs, to detect a node that runs in two processes at once.
-    pub(super) response: Option<ChallengeResponse>,
+    pub(crate) response: Option<ChallengeResponse>,
 }
 
 impl TransportShared {
-    pub(super) async fn bind(config: TransportConfig, tuning: Tuning) -> io::Result<Self> {
+    pub(crate) async fn bind(config: TransportConfig, tuning: Tuning) -> io::Result<Self> {
         let taken = |error: io::Error| {
             let text = format!("cannot listen for peers on {}: {error}", config.listen);
             io::Error::new(error.kind(), text)
@@ -86,12 +86,12 @@ impl TransportShared {
     }
 
     /// Waits until the node serves its peers. Returns `None` if it has shut down since.
-    pub(super) async fn await_handler(&self) -> Option<Arc<dyn Handler>> {
+    pub(crate) async fn await_handler(&self) -> Option<Arc<dyn Handler>> {
         self.is_serving.subscribe().wait_for(|is_serving| *is_serving).await.ok()?;
         self.handler.lock().clone()
     }
 
-    pub(super) fn record_contact(&self, node: NodeId, lane: Lane, bytes: usize) {
+    pub(crate) fn record_contact(&self, node: NodeId, lane: Lane, bytes: usize) {
         if let Some(detector) = self.peers.detector(node) {
             detector.traffic.record_calls(lane, bytes);
             detector.record_contact(&self.context);
@@ -99,13 +99,13 @@ impl TransportShared {
     }
 
     /// Returns the connections of one lane that a node has opened to this one.
-    pub(super) fn outboxes(&self, node: NodeId, lane: Lane) -> Vec<Arc<Outbox>> {
+    pub(crate) fn outboxes(&self, node: NodeId, lane: Lane) -> Vec<Arc<Outbox>> {
         let inbound = self.inbound.lock();
         let accepted = inbound.values().filter(|peer| peer.node == node && peer.lane == lane);
         accepted.map(|peer| Arc::clone(&peer.outbox)).collect()
     }
 
-    pub(super) async fn call_self(
+    pub(crate) async fn call_self(
         &self,
         service: Service,
         body: Bytes,

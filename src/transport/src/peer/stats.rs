@@ -48,7 +48,7 @@ impl Default for EventLoopLag {
 }
 
 impl EventLoopLag {
-    pub(super) fn record(&mut self, lag: Duration) {
+    pub(crate) fn record(&mut self, lag: Duration) {
         self.histogram.observe(lag.as_secs_f64());
         self.max = self.max.max(lag);
     }
@@ -73,26 +73,26 @@ pub struct PeerStats {
 
 /// The counters behind [`TransportStats`].
 #[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) frames_in: Counter,
-    pub(super) frames_out: Counter,
-    pub(super) bytes_in: Counter,
-    pub(super) bytes_out: Counter,
-    pub(super) writes: Counter,
-    pub(super) connects: Counter,
-    pub(super) event_loop_lag: Mutex<EventLoopLag>,
+pub(crate) struct Counters {
+    pub(crate) frames_in: Counter,
+    pub(crate) frames_out: Counter,
+    pub(crate) bytes_in: Counter,
+    pub(crate) bytes_out: Counter,
+    pub(crate) writes: Counter,
+    pub(crate) connects: Counter,
+    pub(crate) event_loop_lag: Mutex<EventLoopLag>,
 }
 
 /// A number that only grows.
 #[derive(Debug, Default)]
-pub(super) struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    pub(super) fn add(&self, count: usize) {
+    pub(crate) fn add(&self, count: usize) {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::net::TcpListener;
 
-use super::super::frame::FrameKind;
+use super::super::wire::frame::FrameKind;
 use super::super::{CallError, Lane, Responder, TransportStats};
 use super::harness::*;
 use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX};

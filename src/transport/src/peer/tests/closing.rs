@@ -7,11 +7,11 @@ use quorate_primitives::version::PROTOCOL_VERSION;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::super::connection::FrameReader;
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::Welcome;
-use super::super::network_backend::PeerStream;
+use super::super::identity::handshake::Welcome;
 use super::super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
+use super::super::wire::connection::FrameReader;
+use super::super::wire::frame::{FrameKind, PeerFrame};
+use super::super::wire::network_backend::PeerStream;
 use super::super::{CallError, Lane, Net, Transport};
 use super::harness::*;
 use super::tls::TestCa;

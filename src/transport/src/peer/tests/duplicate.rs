@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::Hello;
-use super::super::moves::tests::{moved, pending, settled};
+use super::super::identity::handshake::Hello;
+use super::super::identity::moves::tests::{moved, pending, settled};
+use super::super::wire::frame::{FrameKind, PeerFrame};
 use super::super::{
     CallError, DirectoryMoves, Duplicate, Lane, Move, Net, NewcomerRefusal, Transport, TransportConfig,
 };

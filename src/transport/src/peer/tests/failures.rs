@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
+use super::super::wire::frame::{FrameKind, PeerFrame};
 use super::super::{CallError, Lane, Net, Responder, Transport, TransportConfig};
 use super::harness::*;
 use crate::limits::PEER_QUEUE_BYTES_MAX;

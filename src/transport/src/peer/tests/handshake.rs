@@ -8,9 +8,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::super::CallError;
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::Hello;
+use super::super::identity::handshake::Hello;
 use super::super::options::Tuning;
+use super::super::wire::frame::{FrameKind, PeerFrame};
 use super::harness::*;
 
 fn refused(result: Result<Bytes, CallError>, expected: &str) {

@@ -9,10 +9,10 @@ use quorate_primitives::version::PROTOCOL_VERSION;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::super::connection::FrameReader;
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::{Hello, Welcome};
+use super::super::identity::handshake::{Hello, Welcome};
 use super::super::options::Tuning;
+use super::super::wire::connection::FrameReader;
+use super::super::wire::frame::{FrameKind, PeerFrame};
 use super::super::{
     CallError, CallOrigin, DirectoryMoves, Handler, Lane, Net, Responder, Service, Transport, TransportConfig,
 };

@@ -13,8 +13,8 @@ use quorate_primitives::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::time::{Instant, sleep};
 
-use super::super::memory_net::MemoryNet;
 use super::super::options::Tuning;
+use super::super::wire::memory_net::MemoryNet;
 use super::super::{
     Lane, Net, Route, SimulatedListener, SimulatedNet, SimulatedStream, Transport, TransportConfig,
 };

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::super::memory_net::MemoryNet;
 use super::super::options::Tuning;
+use super::super::wire::memory_net::MemoryNet;
 use super::super::{PeerState, Transport, TransportConfig};
 use super::harness::{echo, introduce};
 use crate::limits::{HEARTBEAT_DEFAULT, QUICK_RATE_KEPT};

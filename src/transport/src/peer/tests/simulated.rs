@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
-use super::super::connection::FrameReader;
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::Hello;
-use super::super::memory_net::MemoryNet;
-use super::super::network_backend::PeerStream;
+use super::super::identity::handshake::Hello;
 use super::super::options::{CHALLENGE_TIMEOUT, HELLO_BYTES_MAX};
+use super::super::wire::connection::FrameReader;
+use super::super::wire::frame::{FrameKind, PeerFrame};
+use super::super::wire::memory_net::MemoryNet;
+use super::super::wire::network_backend::PeerStream;
 use super::super::{CallError, Lane, Transport, TransportConfig};
 use super::harness::{HELLO, call, echo};
 

@@ -11,11 +11,11 @@ use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::connection::FrameReader;
-use super::super::frame::{FrameKind, PeerFrame};
-use super::super::handshake::Welcome;
-use super::super::memory_net::MemoryNet;
+use super::super::identity::handshake::Welcome;
 use super::super::options::{BACKOFF_MAX, REDIAL_FOR, Tuning};
+use super::super::wire::connection::FrameReader;
+use super::super::wire::frame::{FrameKind, PeerFrame};
+use super::super::wire::memory_net::MemoryNet;
 use super::super::{CallError, Lane, SimulatedListener, SimulatedNet as _, SimulatedStream, Transport};
 use super::harness::{HELLO, LONG, call, echo, start_on};
 

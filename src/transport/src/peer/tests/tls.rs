@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
+use super::super::wire::frame::{FrameKind, PeerFrame};
 use super::super::{CallError, Incompatibility, Lane, Net, Transport};
 use super::harness::*;
 use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
