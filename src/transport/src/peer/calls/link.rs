@@ -202,7 +202,7 @@ impl Link {
             // how much it has received.
             EchoState::Awaited => self.detector.monitor(&self.context),
             EchoState::Overdue => {
-                self.stuck.notify_waiters();
+                self.abandon_connection();
                 return true;
             }
         }
@@ -257,6 +257,11 @@ impl Link {
         queued.map_err(|_| full())?;
         state.last_call = call;
         Ok(WaitingCall { link: Arc::clone(self), call, result: state.pending.add(call), done: false })
+    }
+
+    /// Ends the current connection at once, even if its writer is blocked.
+    pub(crate) fn abandon_connection(&self) {
+        self.stuck.notify_waiters();
     }
 
     pub(crate) fn is_connected(&self) -> bool {

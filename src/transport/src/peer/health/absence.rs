@@ -69,24 +69,27 @@ impl Transport {
 
 /// The peers that were down at the last heartbeat, because they had fallen silent.
 #[derive(Debug, Default)]
-pub(crate) struct AbsentPeers(BTreeSet<NodeId>);
+pub(crate) struct DownPeers(BTreeSet<NodeId>);
 
-impl AbsentPeers {
-    /// Closes the connections for the calls of the peers that have just become absent. The writes that such
-    /// a peer has already sent would otherwise arrive when it returns, after their clients have moved on.
+impl DownPeers {
+    /// Closes the connections for the calls from and to the peers that have just been declared down. The
+    /// writes in their sockets would otherwise arrive after the fault, when their clients have moved on.
     pub(crate) fn disconnect_new(&mut self, shared: &TransportShared) {
         let silence_min = shared.context.heartbeat * ABSENCE_HEARTBEATS;
-        let absent = shared.peers.nodes_whose(|detector| {
+        let down = shared.peers.nodes_whose(|detector| {
             detector.health().state == PeerState::Down
                 && detector.silent_for(&shared.context) >= Some(silence_min)
         });
 
-        for &node in absent.difference(&self.0) {
+        for &node in down.difference(&self.0) {
             for outbox in shared.outboxes(node, Lane::Control) {
                 outbox.close();
             }
+            if let Ok(link) = shared.peers.link(node, Lane::Control) {
+                link.abandon_connection();
+            }
         }
-        self.0 = absent;
+        self.0 = down;
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::absence::AbsentPeers;
+use super::absence::DownPeers;
 use super::failure_detector_state::{Health, PeerState};
 use super::lapse::LapseDetector;
 use super::liveness::is_recent;
@@ -228,12 +228,12 @@ impl FailureDetector {
 pub(crate) async fn run_heartbeats(shared: Arc<TransportShared>) {
     let mut interval = tokio::time::interval(shared.context.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut absent_peers = AbsentPeers::default();
+    let mut down_peers = DownPeers::default();
     loop {
         let due = interval.tick().await;
         shared.context.counters.event_loop_lag.lock().record(due.elapsed());
         shared.peers.count_silence(&shared.context);
-        absent_peers.disconnect_new(&shared);
+        down_peers.disconnect_new(&shared);
         shared.context.event_loop.record_heartbeat(&shared.context);
     }
 }

@@ -84,6 +84,15 @@ async fn fault_discards_a_call_that_waits_in_the_socket() {
 }
 
 #[tokio::test]
+async fn call_in_the_socket_of_a_peer_that_is_down_is_discarded_long_before_the_keepalive() {
+    let silence = async |one: &Transport| {
+        one.shared.record_contact(2, Lane::Control, 1);
+        until(|| !one.reaches(2)).await;
+    };
+    assert_eq!(arrives_after(10 * LONG, silence).await, [false, false]);
+}
+
+#[tokio::test]
 async fn shutdown_delivers_a_call_that_waits_in_the_socket() {
     assert_eq!(arrives_after(10 * LONG, async |one| one.shutdown().await).await, [true, true]);
 }

@@ -42,7 +42,7 @@ pub(crate) enum CloseReason {
     ResponsesFull,
     #[error("closed by this node")]
     ClosedHere,
-    #[error("it has stopped carrying calls, although the peer runs")]
+    #[error("it has stopped carrying calls")]
     Stuck,
     #[error("replaced by a connection over another route")]
     Rerouted,
