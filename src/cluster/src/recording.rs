@@ -99,6 +99,13 @@ fn bootstrap(recording: &mut Recording) {
         "JOIN response",
         &and_at_version_4(json!({"cluster_id": "id", "peers": [[2, "a:2"]]}), "cluster_version"),
     );
+    recording.json::<JoinResponse>(
+        "JOIN response, with lost credentials",
+        &[json!({
+            "cluster_id": "id", "peers": [[2, "a:2"]], "cluster_version": 4,
+            "lost_credentials": {"default": [null]}
+        })],
+    );
 
     let plan = json!({
         "cluster_id": "id", "coordinator": 1, "initial_nodes": {"1": node_record()}, "groups": 2,
@@ -176,6 +183,7 @@ fn responses_about_nodes(recording: &mut Recording) {
     views[1]["lacks_peer_tls"] = true.into();
     recording.json::<NodeView>("ADMIN response to Node", &views);
     views[1]["commit"] = "51aa4a1f4c2e".into();
+    views[1]["invalidations_used_percent"] = 21.into();
     recording.json::<NodeView>("ADMIN response to Node, with a commit", &views[1..]);
 
     // Nodes also publish this report in the transport's statuses, in the binary encoding.
