@@ -6,7 +6,6 @@ use quorate_state::command::Condition;
 
 use crate::header_map::numbered;
 use crate::problem::bad_request;
-use crate::write_request::version_condition;
 
 /// A version that never matches, because versions start at 1.
 const NO_VERSION: u64 = 0;
@@ -144,6 +143,22 @@ fn version(opaque: &[u8]) -> Option<u64> {
 
 fn malformed(name: &HeaderName) -> Error {
     bad_request(format!("{name} must be * or a list of double-quoted entity tags"))
+}
+
+/// Returns the condition that a key has the `version` which the client has sent in `input`. `for_absence` is
+/// what the client must send there instead to require a missing key.
+///
+/// # Errors
+/// `bad-request` for version 0. It means "absent" in etcd and Consul, but would never match here, so a
+/// compare-and-swap loop that was ported from them would never end.
+pub(crate) fn version_condition(version: u64, input: &str, for_absence: &str) -> Result<Condition> {
+    if version == 0 {
+        return Err(bad_request(format!(
+            "version 0 in {input} can never match, because versions start at 1; to require that the key is \
+             absent, use {for_absence}"
+        )));
+    }
+    Ok(Condition::Version(version))
 }
 
 #[cfg(test)]

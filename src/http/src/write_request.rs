@@ -72,22 +72,6 @@ pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     T::deserialize(field).map(Some)
 }
 
-/// Returns the condition that a key has the `version` which the client has sent in `input`. `for_absence` is
-/// what the client must send there instead to require a missing key.
-///
-/// # Errors
-/// `bad-request` for version 0. It means "absent" in etcd and Consul, but would never match here, so a
-/// compare-and-swap loop that was ported from them would never end.
-pub(crate) fn version_condition(version: u64, input: &str, for_absence: &str) -> Result<Condition> {
-    if version == 0 {
-        return Err(bad_request(format!(
-            "version 0 in {input} can never match, because versions start at 1; to require that the key is \
-             absent, use {for_absence}"
-        )));
-    }
-    Ok(Condition::Version(version))
-}
-
 /// A write operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WriteOperation {

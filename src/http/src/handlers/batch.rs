@@ -31,6 +31,7 @@ use serde_json::value::RawValue;
 use super::batch_loads;
 use super::batch_runs::{self, KeyUse, Run};
 use super::shared_reads::{self, SharedResult};
+use crate::etag::version_condition;
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::{Idempotency, Sent};
 use crate::json_object::field;
@@ -41,7 +42,7 @@ use crate::response::{KeyResponse, NamespacedKey, ResponseMeta, json_text, objec
 use crate::route::parameters::{CONSISTENCY, LOAD, MAX_STALENESS, PREVIEW, SHARED, VALUES};
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
-use crate::write_request::{OperationFields, version_condition};
+use crate::write_request::OperationFields;
 use crate::{AppState, idempotency, request_body, response};
 
 const NAMESPACE_DEFAULT: &str = "default";

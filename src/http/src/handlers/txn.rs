@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
+use crate::etag::version_condition;
 use crate::extract::{DataRequest, RequestBody};
 use crate::idempotency::Idempotency;
 use crate::json_object::field;
@@ -27,7 +28,7 @@ use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::{FENCE, FENCE_NAMESPACE};
 use crate::route::{HttpRoute, RouteAccess};
-use crate::write_request::{non_null, version_condition};
+use crate::write_request::non_null;
 use crate::{AppState, fence, idempotency, request_body, response};
 
 /// The request body of an HTTP transaction.
