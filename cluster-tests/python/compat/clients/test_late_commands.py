@@ -167,7 +167,9 @@ def test_input_that_is_retransmitted_after_the_return_is_dropped(testbed, fault)
 
     begin, end = (node.pause, node.resume) if fault == "pause" else (lambda: network.isolate(node), network.heal)
     begin()
-    master.wait_until("declares the node down", lambda: "s_down" in str(call(master, "SENTINEL", "SENTINELS", "quorate")))
+    master.wait_until(
+        "declares the node down", lambda: "s_down" in str(call(master, "SENTINEL", "SENTINELS", "quorate"))
+    )
     end()
 
     # A write waits until the node has returned.
