@@ -3,13 +3,14 @@
 
 import { invalid } from "./options.js";
 
-/** The default text of an object, such as `[object Object]` or `[object Promise]`. */
-const OBJECT_TEXT = /\[object [\w .]+\]/g;
+/** The default text of an object, such as `[object Object]` or `[object Promise]`, also if it is escaped for a URL. */
+const OBJECT_TEXT = /(?:\[|%5B)object(?:[ +_-]|%20)((?:[\w .+-]|%20)+)(?:\]|%5D)/gi;
 
 /** Throws a `TypeError` that names the argument, unless the text is only data, such as a part of a URL. */
 export function refuseObjectText(kind: "key" | "tag", text: string, receiver: unknown, args: unknown[]): void {
-  for (const [found] of text.matchAll(OBJECT_TEXT)) {
-    if (contains([...args, receiver], found)) continue;
+  for (const [written, name] of text.matchAll(OBJECT_TEXT)) {
+    const found = `[object ${name}]`;
+    if ([written, found].some((form) => contains([...args, receiver], form))) continue;
 
     const fields = args.map((value, index) => ({ name: `argument ${index + 1}`, value }));
     fields.push({ name: "`this`", value: receiver });

@@ -207,6 +207,10 @@ test("the wrapper refuses an object that has become text in a key or a tag", asy
     await assert.rejects(tagged(1, user), /^TypeError: invalid tag .* argument 2 /);
   }
   await assert.rejects(cache.wrap(never, { key: format })(1, [{ id: 1 }]), /^TypeError: invalid key /);
+  for (const escape of [encodeURIComponent, (user) => new URLSearchParams({ user })]) {
+    const escaped = cache.wrap(never, { key: (user) => `${prefix}:${escape(user)}` });
+    await assert.rejects(escaped({ id: 1 }), /^TypeError: invalid key .* argument 1 /);
+  }
 
   const search = cache.wrap(() => "found", { key: (query) => `${prefix}:${query.text}` });
   assert.equal(await search({ text: "what is [object Object]?" }), "found");

@@ -5,6 +5,7 @@ import inspect
 import re
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
@@ -12,8 +13,12 @@ from ._options import Key, Tags, checked_key, distinct_tags
 
 Template: TypeAlias = str | Callable[..., Any]
 
+# What may be a memory address, however the text around it was escaped or converted.
+_ADDRESS = re.compile(r"0x[0-9a-f]{6,16}(?![0-9a-f])", re.IGNORECASE)
 # The default text of an object, a function or a generator, such as `<User object at 0x7f5d2c1b3e50>`.
-_ADDRESS = re.compile(r" at (0x[0-9a-fA-F]+)[>;,]")
+_DEFAULT_TEXT = re.compile(r"([ +_-]|%20)at\1(0x[0-9a-f]+)([>;,:]|%3E)", re.IGNORECASE)
+# How many objects in the arguments are compared with a number that is not in such a text.
+_COMPARED_MAX = 1000
 
 
 def key_of(template: Template, call: inspect.BoundArguments) -> Key:
@@ -57,13 +62,16 @@ def _refuse_addresses(kind: str, text: str, template: Template, call: inspect.Bo
 
 def _culprit(address: re.Match[str], fields: Mapping[str, Any]) -> str | None:
     """Describes the source of an address, or returns None if it is only data, such as a traceback in a string."""
-    identity, text = int(address[1], 16), address[0]
-    for name, item in _contents(fields):
+    identity, text = int(address[0], 16), address[0].lower()
+    is_default_text = any(found[2] == address[0] for found in _DEFAULT_TEXT.finditer(address.string))
+    for name, item in islice(_contents(fields), None if is_default_text else _COMPARED_MAX):
         if id(item) == identity:
             return f"the field {name!r}"
-        if (isinstance(item, str) and text in item) or (isinstance(item, bytes) and text.encode() in item):
+        if (isinstance(item, str) and text in item.lower()) or (
+            isinstance(item, bytes) and text.encode() in item.lower()
+        ):
             return None
-    return "a computed object"
+    return "a computed object" if is_default_text else None
 
 
 def _contents(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:

@@ -5,6 +5,7 @@ import unittest
 import uuid
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote
 
 import quorate
 
@@ -50,6 +51,10 @@ class CachedKeyTests(unittest.TestCase):
             ("{user.content}", Box(User()), "field 'user'"),
             ("{user.team}", User(), "user.team"),
             (lambda page, user: f"{user}".encode(), User(), "field 'user'"),
+            (lambda page, user: quote(str(user)), User(), "field 'user'"),
+            (lambda page, user: quote(str(User())), 1, "computed object"),
+            (lambda page, user: str(user).replace(" ", "_").upper(), User(), "field 'user'"),
+            (lambda page, user: hex(id(user)), User(), "field 'user'"),
         ]
         for template, user, message in cases:
             with self.subTest(template):
@@ -57,7 +62,7 @@ class CachedKeyTests(unittest.TestCase):
 
     def test_stable_text_and_data_that_looks_like_an_address_are_accepted(self) -> None:
         data = "<User object at 0x7f5d2c1b3e50>"
-        cases = [("{user.id}", User()), ("{user}", NamedUser())]
+        cases = [("{user.id}", User()), ("{user}", NamedUser()), ("{user:#x}", 0x7F5D2C1B3E50)]
         cases += [("{user}", value) for value in (data, data.encode(), [Box(data)], {data: 1})]
         for template, user in cases:
             with self.subTest(user):
