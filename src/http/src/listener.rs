@@ -21,9 +21,9 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use quorate_cluster::Starting;
 use quorate_config::limits::HTTP_CONNECTIONS_MAX;
-use quorate_node::routing::Presence;
 use quorate_runtime::byte_queue::ByteQueue;
 use quorate_runtime::client_memory::ClientAccount;
 use quorate_runtime::task_supervision::poll_only_when_woken;
@@ -44,6 +44,7 @@ use crate::limits::{
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
 use crate::middleware::auth::{Embedder, Remote};
+use crate::middleware::client::HttpClient;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
@@ -253,15 +254,16 @@ async fn serve_connection(
     account: Arc<ClientAccount>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let stream = ChargedStream::new(stream, &account);
-    let presence = Arc::<Presence>::default();
+    let socket = Arc::new(Mutex::new(stream));
+    let stream = ChargedStream::new(socket.clone(), &account);
+    let client = Arc::new(HttpClient { presence: Arc::default(), socket: Some(socket) });
     if let Some(node) = routes.starting.node() {
-        presence.open(&node.requests().router);
+        client.presence.open(&node.requests().router);
     }
 
     let service = service_fn(move |mut request: Request<Incoming>| {
         let ip = addr.map_or(Ipv4Addr::UNSPECIFIED.into(), |addr| addr.ip());
-        request.extensions_mut().insert(Remote { ip, ticket: ticket.clone(), presence: presence.clone() });
+        request.extensions_mut().insert(Remote { ip, ticket: ticket.clone(), client: client.clone() });
         handle_request(routes.clone(), account.clone(), addr, request)
     });
 

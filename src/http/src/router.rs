@@ -23,7 +23,6 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_auth::Caller;
 use quorate_cluster::Starting;
 use quorate_node::deadline::Deadline;
-use quorate_node::routing::Presence;
 use quorate_node::{NameResolution, Requesters};
 use quorate_telemetry::trace;
 use tokio::time::Instant;
@@ -34,6 +33,7 @@ use crate::handlers::{health, routes};
 use crate::header_map::find;
 use crate::idempotency::{self, IDEMPOTENCY_KEY, OverRateLimit};
 use crate::middleware::auth::Remote;
+use crate::middleware::client::HttpClient;
 use crate::middleware::{auth, inputs, revocation};
 use crate::problem::{ApiError, ApiResult};
 use crate::route::{HttpRoute, RouteAccess};
@@ -166,8 +166,10 @@ impl Endpoint {
             None
         };
 
-        let presence = presence_of(app, parts);
-        let requesters = presence.clone().map_or_else(|| Requesters::NONE.clone(), Requesters::of);
+        let client = client_of(app, parts);
+        let requesters = client
+            .as_ref()
+            .map_or_else(|| Requesters::NONE.clone(), |client| Requesters::of(client.presence.clone()));
         let waiter = query.get("wait").and_then(|_| caller.clone());
         parts.extensions.insert(Admitted { pattern, caller, query, deadline, requesters, body });
 
@@ -175,8 +177,8 @@ impl Endpoint {
             let Some(caller) = waiter else { return self.handle(app, parts, deadline).await };
             Box::pin(revocation::until_revoked(&app.node, &caller, self.handle(app, parts, deadline))).await
         });
-        match presence {
-            Some(presence) => presence.attend_until_dropped(&app.node.requests().router, handled).await,
+        match client {
+            Some(client) => client.attend(&app.node.requests().router, handled).await,
             None => handled.await,
         }
     }
@@ -206,19 +208,13 @@ impl Endpoint {
 
 /// Returns the client of a write that must not be executed late: without an idempotency key, it could repeat
 /// one that the client has sent elsewhere.
-fn presence_of(app: &AppState, parts: &Parts) -> Option<Arc<Presence>> {
+fn client_of(app: &AppState, parts: &Parts) -> Option<Arc<HttpClient>> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
     if is_read || find(&parts.headers, &IDEMPOTENCY_KEY).is_some() {
         return None;
     }
-    if let Some(remote) = parts.extensions.get::<Remote>() {
-        return Some(remote.presence.clone());
-    }
-
-    // A request from within the process has no connection.
-    let presence = Arc::<Presence>::default();
-    presence.open(&app.node.requests().router);
-    Some(presence)
+    let connected = parts.extensions.get::<Remote>().map(|remote| remote.client.clone());
+    Some(connected.unwrap_or_else(|| Arc::new(HttpClient::in_process(&app.node.requests().router))))
 }
 
 async fn unknown_path(State(app): State<AppState>, parts: Parts) -> Response {

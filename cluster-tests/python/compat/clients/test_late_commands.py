@@ -160,10 +160,11 @@ def test_input_that_is_retransmitted_after_the_return_is_dropped(testbed, fault)
     policy = call(master, "CONFIG", "GET", "maxmemory-policy")
     late = [testbed.enter_context(named_connection(node)) for _ in commands]
     patient = testbed.enter_context(Connection(node.resp))
-    web = testbed.enter_context(closing(HTTPConnection("127.0.0.1", node.http)))
+    web, pipelined = (testbed.enter_context(closing(HTTPConnection("127.0.0.1", node.http))) for _ in range(2))
     patient.call("PING")
-    web.request("GET", "/livez")
-    web.getresponse().read()
+    for connection in web, pipelined:
+        connection.request("GET", "/livez")
+        connection.getresponse().read()
 
     begin, end = (node.pause, node.resume) if fault == "pause" else (lambda: network.isolate(node), network.heal)
     begin()
@@ -176,6 +177,10 @@ def test_input_that_is_retransmitted_after_the_return_is_dropped(testbed, fault)
     assert call(node, "MSET", "v", "new", "a", "new", "b", "new", "c", "new") == "OK"
     web.request("POST", "/v1/redis", '["SET", "c", "old"]', {"Content-Type": "application/json"})
     web.close()
+
+    # The HTTP server does not read the close while it has buffered another request.
+    pipelined.send(2 * b'PUT /v1/kv/default/c HTTP/1.1\r\nHost: localhost\r\nContent-Length: 15\r\n\r\n{"value":"old"}')
+    pipelined.close()
     for connection, command in zip(late, commands, strict=True):
         connection.send(command)
         connection.close()

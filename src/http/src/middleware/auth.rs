@@ -15,22 +15,22 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::acl_log::Denial;
 use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
-use quorate_node::routing::Presence;
 use quorate_runtime::clock;
 use quorate_telemetry::trace;
 use quorate_transport::admission::Ticket;
 
 use crate::audit::RequestAudit;
+use crate::middleware::client::HttpClient;
 use crate::problem::ApiError;
 use crate::route::RouteAccess;
 
 /// The connection of a request.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) ip: IpAddr,
     /// The connection's claim on the listener's connection limit.
     pub(crate) ticket: Arc<Ticket>,
-    pub(crate) presence: Arc<Presence>,
+    pub(crate) client: Arc<HttpClient>,
 }
 
 /// The caller of a request from the application that embeds the node. It is an extension of the request,

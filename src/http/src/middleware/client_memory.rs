@@ -85,14 +85,15 @@ impl AsRef<[u8]> for ChargedChunk {
 
 /// A connection that charges hyper's read buffer, in which an incomplete request head accumulates.
 pub(crate) struct ChargedStream {
-    stream: Stream,
+    /// Shared with the requests, which check whether the client has closed it.
+    stream: Arc<Mutex<Stream>>,
     /// The bytes received since the last write.
     received: usize,
     charge: MemoryCharge,
 }
 
 impl ChargedStream {
-    pub(crate) fn new(stream: Stream, account: &Arc<ClientAccount>) -> Self {
+    pub(crate) fn new(stream: Arc<Mutex<Stream>>, account: &Arc<ClientAccount>) -> Self {
         Self { stream, received: 0, charge: account.buffer() }
     }
 
@@ -109,7 +110,7 @@ impl AsyncRead for ChargedStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut *self.stream.lock()).poll_read(cx, buffer))?;
 
         // hyper's buffer never exceeds this size. The bytes of a body are charged by `charge_request`.
         let received = (self.received + buffer.filled().len() - before).min(HTTP_HEAD_BYTES_MAX);
@@ -122,7 +123,7 @@ impl AsyncRead for ChargedStream {
 impl AsyncWrite for ChargedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.begin_response();
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        Pin::new(&mut *self.stream.lock()).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -131,18 +132,18 @@ impl AsyncWrite for ChargedStream {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.begin_response();
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        Pin::new(&mut *self.stream.lock()).poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.lock().is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.lock()).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.lock()).poll_shutdown(cx)
     }
 }

@@ -3,6 +3,7 @@
 //! traces and metrics. The submodules contain the checks and limits that apply before a handler runs.
 
 pub(crate) mod auth;
+pub(crate) mod client;
 pub(crate) mod client_memory;
 pub(crate) mod cluster_id;
 pub(crate) mod csrf;

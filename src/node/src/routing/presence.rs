@@ -125,6 +125,7 @@ impl Presence {
         &self,
         router: &Router,
         mut request: Pin<&mut F>,
+        has_left: impl Fn() -> bool,
     ) -> F::Output {
         let mut unfinished = Unfinished(Some(self));
         self.renew(router);
@@ -132,7 +133,7 @@ impl Presence {
         let output = loop {
             match self.attend(request.as_mut()).await {
                 Some(output) => break output,
-                None => self.record_check(false),
+                None => self.record_check(has_left()),
             }
         };
         unfinished.0 = None;
