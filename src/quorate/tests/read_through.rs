@@ -24,6 +24,10 @@ async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
         let status = match key.split(',').next() {
             Some("missing") => StatusCode::NOT_FOUND,
             Some("failing") => StatusCode::FORBIDDEN,
+            Some(name) if name.starts_with("slow") => {
+                tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+                StatusCode::OK
+            }
             _ => StatusCode::OK,
         };
         (status, [("cache-control", key)], (counter.fetch_add(1, SeqCst) + 1).to_string())
@@ -196,6 +200,18 @@ async fn batch_loads_missing_keys() {
 
     let results = batch(&cluster, "", &[], json!([read("missing"), read("failing"), read("a")])).await;
     assert_eq!(results, json!([[404, null], [502, null], [200, "1"]]));
+}
+
+/// The fetches take longer in total than the loader's timeout.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits 8 s for the origin"]
+async fn large_batch_waits_for_a_slow_origin() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let reads: Value = (0..1000).map(|number| read(&format!("slow{number},max-age=600"))).collect();
+
+    let results = batch(&cluster, "?timeout=60s", &[], reads).await;
+    let loaded = results.as_array().unwrap().iter().filter(|result| result[0] == 200).count();
+    assert_eq!((loaded, requests.load(SeqCst)), (1000, 1000));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use circuit_breaker::Breaker;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
 use origin::{Fetcher, OriginError, OriginResponse};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -205,7 +206,11 @@ impl ReadThrough<'_> {
         Box::pin(async move {
             // Uncached values stay in memory until the reply is sent.
             let uncached_bytes = AtomicUsize::new(0);
-            join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, context))).await
+
+            // The lease and the timeout of a key begin only when its turn comes.
+            let loads: Vec<_> =
+                keys.iter().map(|key| self.load_within(key, &uncached_bytes, context)).collect();
+            stream::iter(loads).buffered(CONCURRENT_LOADS_MAX).collect().await
         })
     }
 
@@ -321,6 +326,7 @@ impl ReadThrough<'_> {
     async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
         let Loaders { fetcher, fetch_counts: ended, .. } = self.loaders;
         let until = Instant::now() + loader.settings.timeout();
+        let is_queued = loader.permits.available_permits() == 0;
         let fetched = async {
             let _permit = loader.permits.acquire().await.map_err(OriginError::invalid)?;
             fetcher.fetch(&loader.settings, key, self.node.config().value_max).await
@@ -335,6 +341,8 @@ impl ReadThrough<'_> {
 
         match &fetched {
             Ok(_) => loader.breaker.lock().record_success(Position::of(key)),
+            // A fetch that has waited for its permit has not given the origin the whole timeout.
+            Err(OriginError::TimedOut) if is_queued => {}
             Err(error) => {
                 loader.breaker.lock().record_failure(Position::of(key), error.fault(), Instant::now())
             }
