@@ -216,6 +216,25 @@ test("the wrapper refuses an object that has become text in a key or a tag", asy
   assert.equal(await search({ text: "what is [object Object]?" }), "found");
 });
 
+test("the wrapper refuses a function that has become text in a key", async (t) => {
+  const [cache, prefix] = [new Cache(await clients.ioredis(t)), unique()];
+  class User {
+    id() {
+      return 1;
+    }
+  }
+
+  const keys = [(user) => user.id, (user) => encodeURIComponent(user.id)];
+  for (const user of [new User(), { id: () => 1 }]) {
+    for (const key of keys) {
+      await assert.rejects(cache.wrap(never, { key: (user) => `${prefix}:${key(user)}` })(user), /^TypeError: .* argument 1/s);
+    }
+  }
+
+  const search = cache.wrap(() => "found", { key: (query) => `${prefix}:${query.text}` });
+  assert.equal(await search({ text: "() => 1", callback: () => 1 }), "found");
+});
+
 test("the wrapper passes this to the function, the key and the tags", async (t) => {
   const [cache, prefix] = [new Cache(await clients.ioredis(t)), unique()];
   function name() {
