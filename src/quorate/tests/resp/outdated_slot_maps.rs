@@ -98,6 +98,37 @@ async fn outdated_map_is_remembered_after_its_connection_has_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn current_map_of_one_client_hides_no_keys_from_another() {
+    let cluster = cluster_with_keys().await;
+    transfer(&cluster, 3, 1).await;
+    for _ in 0..2 {
+        assert_served(&mut connect(&cluster, 2).await, "CLUSTER SLOTS").await;
+    }
+    transfer(&cluster, 3, 3).await;
+
+    let mut current = connect(&cluster, 2).await;
+    assert_served(&mut current, "CLUSTER SLOTS").await;
+    assert_served(&mut current, "DBSIZE").await;
+    assert_refused_once(&mut connect(&cluster, 2).await, "DBSIZE").await;
+
+    // This map has had no listing yet, so the next scan may be from either client.
+    assert_served(&mut current, "CLUSTER SLOTS").await;
+    let mut outdated = connect(&cluster, 2).await;
+    let mut reply = outdated.call("SCAN 0 COUNT 1000").await;
+    let mut seen = BTreeSet::new();
+    while !reply.starts_with("-CLUSTERDOWN ") {
+        let (cursor, keys) = page(&reply);
+        seen.extend(keys);
+        if cursor == "0" {
+            assert_eq!(seen.len(), KEYS);
+            break;
+        }
+        reply = outdated.call(&format!("SCAN {cursor} COUNT 1000")).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn scan_in_progress_returns_the_keys_of_lost_slots() {
     let cluster = cluster_with_keys().await;
     transfer(&cluster, 3, 1).await;

@@ -86,7 +86,7 @@ async fn list<T, F: Future<Output = Result<T>>>(
     lister: &Lister,
     read: impl FnOnce(Scope) -> F,
 ) -> Result<T> {
-    let listing = lister.begin(node, 0)?;
+    let listing = lister.begin(node, None)?;
     let found = read(listing.scope()).await?;
     listing.finish(node).map(|()| found)
 }
@@ -135,7 +135,7 @@ async fn page(
 ) -> Result<Value> {
     let consistency = scan.consistency;
     let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
-    let listing = lister.begin(node, plan.cursor)?;
+    let listing = lister.begin(node, Some(plan.cursor))?;
     let scan = Scan { scope: listing.scope(), cursor: listing.position, limit: plan.limit, ..scan };
     let page = node.scan_prefix(scan, &prefix, context).await?;
 

@@ -10,7 +10,8 @@
 //! - Some clients, such as redis-py, keep no connection from their start. The first listing of a connection
 //!   is therefore also checked against the [maps](LoadedMaps) that were loaded from the same IP address.
 //! - A cursor has a *tag* that changes when the node loses slots. A scan with another tag continues over all
-//!   slots, which is allowed because `SCAN` may return a key several times.
+//!   slots, which is allowed because `SCAN` may return a key several times. So does a scan that may be from
+//!   either a current or an outdated map.
 
 mod loaded_maps;
 
@@ -30,7 +31,7 @@ use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_runtime::clock;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::loaded_maps::LoadedMaps;
+use self::loaded_maps::{LoadedMaps, MapAge};
 use crate::RespShared;
 use crate::limits::SLOT_MAP_CHECK_INTERVAL;
 use crate::session::Session;
@@ -130,6 +131,8 @@ pub(crate) struct ClientMap {
     changes_seen: AtomicU64,
     /// Whether the client's map may be older than the connection.
     has_earlier_map: AtomicBool,
+    /// Whether the connection has loaded a map since its last listing.
+    has_unused_map: AtomicBool,
 }
 
 impl ClientMap {
@@ -138,7 +141,7 @@ impl ClientMap {
         let maps = shared.slot_maps.clone();
         let changes = |node| maps.observe(node).ok().map(|(history, _)| history.changes());
         let changes_seen = shared.node().and_then(changes).unwrap_or(0).into();
-        Self { maps, address, changes_seen, has_earlier_map: true.into() }
+        Self { maps, address, changes_seen, has_earlier_map: true.into(), has_unused_map: false.into() }
     }
 
     /// Returns the topology from which the client is about to get a new map.
@@ -146,6 +149,7 @@ impl ClientMap {
         let (mut history, topology) = self.maps.observe(node)?;
         self.changes_seen.store(history.changes(), Relaxed);
         self.has_earlier_map.store(false, Relaxed);
+        self.has_unused_map.store(true, Relaxed);
 
         let History { loaded, primaries, .. } = &mut *history;
         loaded.add(self.address, primaries, Instant::now());
@@ -161,12 +165,19 @@ impl ClientMap {
         }
     }
 
-    /// Returns whether the client's map may be outdated. From then on, the map counts as current.
-    fn take_outdated(&self, history: &mut History) -> bool {
+    /// Estimates the age of the client's map. From then on, the map counts as current.
+    fn take_age(&self, history: &mut History) -> MapAge {
         let has_missed_change = self.changes_seen.swap(history.changes(), Relaxed) < history.changes();
-        let may_lack_primary = self.has_earlier_map.swap(false, Relaxed)
-            && history.loaded.take_outdated(self.address, &history.primaries, Instant::now());
-        has_missed_change || may_lack_primary
+        let History { loaded, primaries, .. } = history;
+
+        let mut age = MapAge::Current;
+        if self.has_earlier_map.swap(false, Relaxed) {
+            age = loaded.claim(self.address, primaries, Instant::now());
+        } else if self.has_unused_map.swap(false, Relaxed) {
+            // The map that this connection has loaded must not excuse the listing of another client.
+            loaded.claim_current(self.address, primaries, Instant::now());
+        }
+        if has_missed_change { MapAge::Outdated } else { age }
     }
 }
 
@@ -199,23 +210,26 @@ impl Lister {
         Self(session.slot_map.clone().map(|map| Arc::new(ClusterLister { map, is_refused: false.into() })))
     }
 
-    /// Begins a listing or, with a `cursor` other than 0, the next page of a scan.
+    /// Begins a listing. For a page of a scan, `cursor` is the client's.
     ///
     /// # Errors
     /// `no-leader` if the client's map may be outdated, or sends it here for slots that have no leader.
-    pub(crate) fn begin(&self, node: &ClusterNode, cursor: u64) -> Result<Listing> {
-        let Some(lister) = &self.0 else { return Ok(Listing { position: cursor, led: None }) };
+    pub(crate) fn begin(&self, node: &ClusterNode, cursor: Option<u64>) -> Result<Listing> {
+        let Some(lister) = &self.0 else { return Ok(Listing { position: cursor.unwrap_or(0), led: None }) };
         let (mut history, topology) = lister.map.maps.observe(node)?;
         let led = Some((lister.clone(), history.losses));
 
-        if cursor != 0 {
+        if let Some(cursor @ 1..) = cursor {
             let tag = (cursor >> TAG_SHIFT) & TAG_MAX;
             let position = cursor & !(TAG_MAX << TAG_SHIFT);
             return Ok(Listing { position, led: led.filter(|_| tag == history.tag()) });
         }
 
-        if lister.is_refused.load(Relaxed) || lister.map.take_outdated(&mut history) {
-            return Err(lister.refuse(&history));
+        let is_refused = lister.is_refused.load(Relaxed);
+        match if is_refused { MapAge::Outdated } else { lister.map.take_age(&mut history) } {
+            MapAge::Outdated => return Err(lister.refuse(&history)),
+            MapAge::Doubtful if cursor.is_some() => return Ok(Listing { position: 0, led: None }),
+            MapAge::Doubtful | MapAge::Current => {}
         }
 
         // While a group has no leader, the map names one of its voters, whose listing would omit the group.

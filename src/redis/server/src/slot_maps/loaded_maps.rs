@@ -1,8 +1,8 @@
 //! Counts the slot maps that clients have loaded, by IP address and by the primaries that they name.
 //!
 //! A node cannot tell to which of an address's clients a new connection belongs. It assumes the worst, and
-//! refuses one listing for each map that lacks a primary, unless a client there has just loaded a current
-//! map.
+//! refuses one listing for each map that lacks a primary. If a client there has just loaded a current map,
+//! the listing is probably its own, and is served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,6 +15,15 @@ use crate::limits::{SLOT_MAP_COPIES_MAX, SLOT_MAP_FRESH_FOR, SLOT_MAP_KINDS_MAX}
 /// The maps that may still be in use.
 #[derive(Debug, Default)]
 pub(super) struct LoadedMaps(BTreeMap<(IpAddr, BTreeSet<NodeId>), Copies>);
+
+/// What a node assumes of the map behind a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MapAge {
+    Current,
+    /// The map is probably current, but another client at the same address has an outdated one.
+    Doubtful,
+    Outdated,
+}
 
 #[derive(Debug, Default)]
 struct Copies {
@@ -35,9 +44,9 @@ impl LoadedMaps {
         copies.unclaimed_since = Some(now);
     }
 
-    /// Returns whether a listing from `address` may use a map that lacks one of the present `primaries`, and
-    /// forgets that map.
-    pub(super) fn take_outdated(
+    /// Attributes a listing from `address` to the latest current map. Returns whether that was just loaded,
+    /// and had no listing yet.
+    pub(super) fn claim_current(
         &mut self,
         address: IpAddr,
         primaries: &BTreeSet<NodeId>,
@@ -45,18 +54,27 @@ impl LoadedMaps {
     ) -> bool {
         let current = self.0.get_mut(&(address, primaries.clone()));
         let loaded_at = current.and_then(|copies| copies.unclaimed_since.take());
-        if loaded_at.is_some_and(|loaded_at| now - loaded_at < SLOT_MAP_FRESH_FOR) {
-            return false;
-        }
+        loaded_at.is_some_and(|loaded_at| now - loaded_at < SLOT_MAP_FRESH_FOR)
+    }
 
+    /// Attributes a listing from `address` to a map, which is forgotten if it lacks one of the present
+    /// `primaries`.
+    pub(super) fn claim(&mut self, address: IpAddr, primaries: &BTreeSet<NodeId>, now: Instant) -> MapAge {
+        let is_fresh = self.claim_current(address, primaries, now);
         let outdated = self
             .0
             .range_mut((address, BTreeSet::new())..)
             .take_while(|((other, _), _)| *other == address)
             .find(|((_, named), copies)| copies.count > 0 && !primaries.is_subset(named));
-        let Some((_, copies)) = outdated else { return false };
-        copies.count -= 1;
-        true
+
+        match outdated {
+            None => MapAge::Current,
+            Some(_) if is_fresh => MapAge::Doubtful,
+            Some((_, copies)) => {
+                copies.count -= 1;
+                MapAge::Outdated
+            }
+        }
     }
 }
 
@@ -77,13 +95,13 @@ mod tests {
             maps.add(HOST, primaries, now);
         }
 
-        assert!(!maps.take_outdated(Ipv4Addr::new(10, 0, 0, 1).into(), &three, now));
-        assert!(!maps.take_outdated(HOST, &three, now));
-        assert!(maps.take_outdated(HOST, &three, now));
+        assert_eq!(maps.claim(Ipv4Addr::new(10, 0, 0, 1).into(), &three, now), MapAge::Current);
+        assert_eq!(maps.claim(HOST, &three, now), MapAge::Doubtful);
+        assert_eq!(maps.claim(HOST, &three, now), MapAge::Outdated);
 
         maps.add(HOST, &three, now);
-        assert!(maps.take_outdated(HOST, &three, now + SLOT_MAP_FRESH_FOR));
-        assert!(!maps.take_outdated(HOST, &three, now + SLOT_MAP_FRESH_FOR));
+        assert_eq!(maps.claim(HOST, &three, now + SLOT_MAP_FRESH_FOR), MapAge::Outdated);
+        assert_eq!(maps.claim(HOST, &three, now + SLOT_MAP_FRESH_FOR), MapAge::Current);
     }
 
     #[test]
@@ -94,7 +112,8 @@ mod tests {
             maps.add(HOST, &BTreeSet::from([1]), now);
         }
 
-        let refusals = (0..1000).filter(|_| maps.take_outdated(HOST, &BTreeSet::from([1, 2]), now)).count();
+        let refusals =
+            (0..1000).filter(|_| maps.claim(HOST, &BTreeSet::from([1, 2]), now) == MapAge::Outdated).count();
         assert_eq!(refusals, usize::from(SLOT_MAP_COPIES_MAX));
     }
 }

@@ -64,7 +64,7 @@ impl Overlay {
 
     /// Executes `read` on the slots that a listing of the client covers.
     fn list(&mut self, read: impl FnOnce(&mut Self, Scope) -> Result<Value, Value>) -> Result<Value, Value> {
-        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, 0))?;
+        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, None))?;
         let reply = read(self, listing.scope())?;
         self.or_fail(listing.finish(&self.node)).map(|()| reply)
     }
@@ -127,7 +127,7 @@ impl Overlay {
     fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
         let namespace = self.context.namespace;
         let prefix = plan.pattern.as_ref().map(scan_prefix).unwrap_or_default();
-        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, plan.cursor))?;
+        let listing = self.or_fail(self.actor.origin.lister.begin(&self.node, Some(plan.cursor)))?;
         let (mut keys, next) =
             self.other_keys(listing.scope(), namespace, &prefix, listing.position, plan.limit)?;
 
