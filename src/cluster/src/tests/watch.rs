@@ -272,30 +272,32 @@ async fn watcher_is_reset_if_a_removed_group_loses_changes() {
     assert_eq!(copy.values, stored, "after {} resets", copy.resets);
 }
 
-/// Found by the nemesis with seed 13782644963189245832, where a watcher resumed on a lagging node during a
-/// rolling restart.
+/// A watcher has such a cursor after the nodes' directories were replaced by older copies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reset_does_not_move_the_cursor_back_in_another_group() {
-    let mut cluster = TestCluster::of(1, |config| config.groups = 2).await;
-
-    // After a snapshot and a restart, group 2 no longer has its earlier changes, so a watch from its start
-    // is reset.
-    cluster.at(1).storage().replicas.get(2).unwrap().snapshots().take(within(LONG)).await.unwrap();
-    cluster.stop(1).await;
-    cluster.restart(1).await;
-    let mut watcher = cluster.at(1).watches().watch(everything(), None);
+async fn cursor_beyond_the_log_is_reset_and_misses_no_later_change() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
+    let mut watcher = node.watches().watch(everything(), None);
     watcher.begin().await;
-    // Build a cursor by hand. Its first 5 bytes are the header: the format and the cluster's checksum. Then
-    // come a group, a log index and an item within that entry, so the cursor is far ahead in group 1. It
-    // does not name group 2, and is therefore at the start of that group.
+
+    // A cursor has a header of 5 bytes, and then a group, a log index and an item for each group.
     let mut ahead = BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap()[..5].to_vec();
-    for number in [1, 1 << 62, 0] {
+    for number in [1, 1 << 62, 0, 2, 1 << 62, 0] {
         put_varint(&mut ahead, number);
     }
-    let cursor = BASE64_URL_SAFE_NO_PAD.encode(&ahead).parse().unwrap();
-    let mut watcher = cluster.at(1).watches().watch(everything(), Some(cursor));
-    assert!(matches!(timeout(LONG, watcher.next()).await, Ok(WatchEvent::Reset)));
-    assert!(BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap().starts_with(&ahead));
+    let cursor: WatchCursor = BASE64_URL_SAFE_NO_PAD.encode(&ahead).parse().unwrap();
+
+    for (name, key) in [("key:1", None), ("key:2", Some(key("key:2")))] {
+        let spec = WatchSpec { key, progress_every: LONG, ..everything() };
+        let mut watcher = node.watches().watch(spec, Some(cursor.clone()));
+        assert!(matches!(timeout(LONG, watcher.next()).await, Ok(WatchEvent::Reset)), "{name}");
+
+        write(node, set(name, "new")).await.unwrap();
+        let Ok(WatchEvent::Changed(delivered)) = timeout(LONG, watcher.next()).await else {
+            panic!("{name}")
+        };
+        assert_eq!(delivered.change().key().unwrap().user_key(), name.as_bytes());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -65,6 +65,13 @@ impl WatchCursor {
         }
     }
 
+    /// Skips the changes before `start`. The cursor only moves forward: in some groups it may be ahead of
+    /// this node, and their changes must not be repeated.
+    pub(super) fn skip_to(&mut self, start: &Self, is_removed: impl Fn(GroupId) -> bool) {
+        self.retain(|group| !is_removed(group));
+        self.advance_all(start);
+    }
+
     pub(super) fn retain(&mut self, is_there: impl Fn(GroupId) -> bool) {
         self.positions.retain(|group, _| is_there(*group));
     }
@@ -155,5 +162,21 @@ mod tests {
         assert!(cursor.is_before(&other) && !other.is_before(&cursor));
         other.retain(|group| group == 1);
         assert!(!cursor.is_before(&other));
+    }
+
+    /// Found by the nemesis with seed 13782644963189245832, where a watcher resumed on a lagging node during
+    /// a rolling restart.
+    #[test]
+    fn reset_does_not_move_the_cursor_back_in_another_group() {
+        let at = |positions: &[(GroupId, u64)]| WatchCursor {
+            cluster: 0,
+            positions: positions
+                .iter()
+                .map(|&(group, index)| (group, ChangePosition::end_of(index)))
+                .collect(),
+        };
+        let mut cursor = at(&[(1, 90), (2, 5), (3, 7)]);
+        cursor.skip_to(&at(&[(1, 80), (2, 50)]), |group| group == 3);
+        assert_eq!(cursor, at(&[(1, 90), (2, 50)]));
     }
 }

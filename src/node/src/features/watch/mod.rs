@@ -486,10 +486,7 @@ impl Watcher {
             }
             Ok(None) => {
                 // Some changes have been compacted, so skip to the start of the inbox and report a reset.
-                // The cursor only moves forward: in other groups it may be ahead of this node, and their
-                // changes must not be repeated.
-                cursor.retain(|group| !requests.router.is_removed(group));
-                cursor.advance_all(start);
+                cursor.skip_to(start, |group| requests.router.is_removed(group));
                 self.has_missed = true;
             }
             Err(_) => await_newer_metadata(requests).await,
@@ -520,15 +517,36 @@ impl Watcher {
             start.advance_to(owner, history.end);
             key_history = Some(History::Key(history));
         }
-        let cursor = self.cursor.get_or_insert_with(|| start.clone());
 
-        // A cursor from another cluster means nothing here, so the watch starts anew with a reset.
-        if !cursor.is_same_cluster(&start) {
+        // A cursor from another history means nothing here, so the watch starts anew with a reset.
+        let is_foreign = self.has_foreign_cursor(&start).await?;
+        let cursor = self.cursor.get_or_insert_with(|| start.clone());
+        if is_foreign {
             cursor.clone_from(&start);
             self.has_missed = true;
         }
         let history = key_history.unwrap_or_else(|| History::AllGroups(ChangeMerger::new(cursor.clone())));
         self.phase = WatchPhase::CatchingUp(Subscription { dispatcher, inbox }, start, history);
         Some(())
+    }
+
+    /// Returns whether the cursor is from another cluster, or beyond the end of a log, as after the nodes'
+    /// directories were replaced by older copies. Returns `None` if a leader does not respond.
+    async fn has_foreign_cursor(&self, start: &WatchCursor) -> Option<bool> {
+        let Some(cursor) = &self.cursor else { return Some(false) };
+        if !cursor.is_same_cluster(start) {
+            return Some(true);
+        }
+
+        // This node may only lag behind the one that has issued the cursor.
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        for group in start.groups().filter(|group| cursor.position(*group) > start.position(*group)) {
+            let request = ChangesAfter::new(None, self.keys.clone());
+            let page = read_page(&self.requests, group, request, Consistency::Linearizable, deadline).await;
+            if cursor.position(group) > page.ok()??.end {
+                return Some(true);
+            }
+        }
+        Some(false)
     }
 }
