@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use futures_util::stream;
+use futures_util::{TryStreamExt as _, stream};
 use openraft::storage::{
     RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _, RaftSnapshotBuilder as _,
     RaftStateMachine as _,
@@ -130,6 +130,27 @@ async fn startup_applies_entries_known_to_be_committed() {
     let start = StorageHelper::new(&mut log, &mut machine).with_id(1).get_initial_state().await.unwrap();
     assert_eq!(start.snapshot_meta.last_log_id, Some(log_id(4)));
     assert_eq!(count(&mut machine).await, (Some("8".into()), Some(8)));
+}
+
+/// openraft collects the whole stream before it calls `apply`, so that must have no payloads.
+#[tokio::test]
+async fn backlog_stays_in_the_log_until_it_is_applied() {
+    const COUNT: u64 = 10_000;
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let (mut log, mut machine) = open(dir.path());
+    machine.restore(&mut log, &SnapshotPreloads::default()).await.unwrap();
+    log.blocking_append(entries(0..=COUNT - 1)).await.unwrap();
+
+    let backlog: Vec<_> = log.entries_stream(0..COUNT - 1).await.try_collect().await.unwrap();
+    assert!(backlog.iter().all(|entry| entry.payload == Payload::Blank));
+    apply(&mut machine, backlog).await;
+    assert_eq!(count(&mut machine).await, (Some((COUNT - 1).to_string()), Some(COUNT - 2)));
+
+    // A placeholder whose entry is not in the log is an error, and never an entry without commands.
+    let other_term = LogId { leader_id: LeaderId::new(2, 1), index: COUNT - 1 };
+    let placeholder = RaftEntry { log_id: other_term, payload: Payload::Blank };
+    let error = machine.apply(stream::iter([Ok((placeholder, None))])).await.unwrap_err();
+    assert!(error.to_string().contains("is not in the log"), "{error}");
 }
 
 #[tokio::test]

@@ -16,13 +16,11 @@ type BatchResult = io::Result<Vec<RaftEntry>>;
 type Prefetch = MaybeDone<BoxFuture<'static, BatchResult>>;
 
 /// Streams the entries `range` of `log` in batches. If the start of the range has been purged, the stream
-/// fails, unless `from_log_start` is set: it then begins at the first entry of the range that the log still
-/// has. An error ends the stream.
+/// fails. An error ends the stream.
 pub(super) fn batch_stream(
     log: GroupLog,
     range: Range<u64>,
     bytes_max: u64,
-    from_log_start: bool,
 ) -> impl Stream<Item = BatchResult> {
     let Range { start, end } = range;
     stream::unfold((start, None::<Prefetch>), move |(next, prefetch)| {
@@ -36,7 +34,6 @@ pub(super) fn batch_stream(
             tokio::task::yield_now().await;
             let batch = match prefetch {
                 Some(prefetch) => finish_prefetch(prefetch).await,
-                None if from_log_start => log.read(next, end, bytes_max).await,
                 None => log.read_batch(next, end, bytes_max).await,
             };
             let last = batch.as_ref().ok().and_then(|entries| entries.last());

@@ -4,8 +4,12 @@
 //! are readable when `append` returns. They are acknowledged in order after they are synced, or possibly
 //! earlier if they all allow a deferred sync. Uncached entries are read on a blocking thread. Long reads
 //! are split into batches of [`READ_BYTES_MAX`].
+//!
+//! openraft keeps all committed entries in memory until they are applied, whatever their size. It therefore
+//! gets only blank *placeholders* for them, which the state machine replaces through an [`EntryReader`].
 
 mod chunked_read;
+mod entry_reader;
 mod published;
 
 use std::fmt::Debug;
@@ -14,7 +18,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::stream::{self, Stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::vote::RaftLeaderId as _;
@@ -25,6 +29,7 @@ use quorate_wal::{EntryId, LogBounds, LogEntry, SharedLog};
 use tokio::sync::watch;
 
 use self::chunked_read::batch_stream;
+pub(crate) use self::entry_reader::EntryReader;
 pub use self::published::PublishedState;
 use crate::messages::{membership, put_membership, put_vote, vote};
 use crate::repair::CommandAddress;
@@ -105,7 +110,7 @@ impl GroupLog {
         end: u64,
         bytes_max: u64,
     ) -> impl Stream<Item = io::Result<Vec<RaftEntry>>> + use<> {
-        batch_stream(self.clone(), start..end, bytes_max, false)
+        batch_stream(self.clone(), start..end, bytes_max)
     }
 
     /// Returns the first batch of `start..end`, of at most `bytes_max` bytes unless its first entry alone is
@@ -113,7 +118,22 @@ impl GroupLog {
     /// any. Returns no entries if the log ends before `start`.
     async fn read_batch(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
         let entries = self.read(start, end, bytes_max).await?;
-        let found = entries.first().map(|entry| entry.log_id.index);
+        self.check_start(start, end, entries.first().map(|entry| entry.log_id.index))?;
+        Ok(entries)
+    }
+
+    /// Returns the ids of the entries in a range. Fails if its explicit start was purged.
+    fn ids(&self, range: &impl RangeBounds<u64>) -> io::Result<Vec<EntryId>> {
+        let (start, end) = bounds(range);
+        let ids = self.log.ids(self.group, start, end)?;
+        if range.start_bound() != Bound::Unbounded {
+            self.check_start(start, end, ids.first().map(|id| id.index))?;
+        }
+        Ok(ids)
+    }
+
+    /// Fails if a read of `start..end`, whose first entry has the index `found`, has skipped purged entries.
+    fn check_start(&self, start: u64, end: u64, found: Option<u64>) -> io::Result<()> {
         let begins = match found {
             Some(found) => found == start,
             None => {
@@ -121,7 +141,7 @@ impl GroupLog {
             }
         };
         if begins {
-            return Ok(entries);
+            return Ok(());
         }
         let what = format!("group {}: entry {start} was purged, the log begins at {found:?}", self.group);
         Err(io::Error::new(io::ErrorKind::NotFound, what))
@@ -231,8 +251,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         Ok(if begins { entries } else { Vec::new() })
     }
 
-    /// Streams the entries in batches, so that replaying a long log does not need it all in memory. Fails if
-    /// a range's explicit start was purged. An unbounded range begins at the start of the log.
+    /// Returns placeholders for the entries, which openraft only passes on to the state machine. Fails if a
+    /// range's explicit start was purged. An unbounded range begins at the start of the log.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -240,15 +260,12 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
-        let batches = batch_stream(
-            self.clone(),
-            start..end,
-            READ_BYTES_MAX,
-            matches!(range.start_bound(), Bound::Unbounded),
-        );
-        // openraft requires the stream to be `Unpin`.
-        Box::pin(batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten())
+        let (ids, error) = match self.ids(&range) {
+            Ok(ids) => (ids, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        let placeholder = |id| Ok(RaftEntry { log_id: log_id(id), payload: Payload::Blank });
+        stream::iter(ids.into_iter().map(placeholder).chain(error.map(Err)))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -182,8 +182,10 @@ async fn long_log_is_complete_after_a_restart() {
     let mut log = GroupLog::new(&open(&dir), 1);
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
     assert_eq!(log.try_get_log_entries(7..90).await.unwrap(), entries[7..90]);
-    let streamed: Vec<_> = log.entries_stream(3..99).await.try_collect().await.unwrap();
-    assert_eq!(streamed, entries[3..]);
+    let batches: Vec<_> = log.read_batches(3, 99, READ_BYTES_MAX).try_collect().await.unwrap();
+    assert_eq!(batches.concat(), entries[3..]);
+    let placeholders: Vec<_> = log.entries_stream(3..99).await.try_collect().await.unwrap();
+    assert!(placeholders.into_iter().eq((3..99).map(blank)));
 }
 
 #[tokio::test]
@@ -218,8 +220,8 @@ async fn long_stream_is_batched_and_complete() {
     let count = 4 * READ_BYTES_MAX / 38;
     log.append((0..count).map(blank), IOFlushed::noop()).await.unwrap();
     assert!(log.limited_get_log_entries(0, count).await.unwrap().len() < count as usize / 3);
-    let streamed: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
-    assert!(streamed.into_iter().eq((0..count).map(blank)));
+    let batches: Vec<_> = log.read_batches(0, count, READ_BYTES_MAX).try_collect().await.unwrap();
+    assert!(batches.concat().into_iter().eq((0..count).map(blank)));
 }
 
 /// Applying or replicating must never skip purged entries. A deposed leader's replication stream may request
@@ -259,7 +261,7 @@ async fn stream_fails_instead_of_skipping_entries_that_are_purged_meanwhile() {
     log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();
 
     // With a limit of one byte, each batch has one entry.
-    let mut batches = Box::pin(batch_stream(log.clone(), 0..10, 1, true));
+    let mut batches = Box::pin(batch_stream(log.clone(), 0..10, 1));
     assert_eq!(batches.try_next().await.unwrap(), Some(vec![blank(0)]));
     log.purge(id(1, 7)).await.unwrap();
     assert!(batches.try_collect::<Vec<_>>().await.is_err());

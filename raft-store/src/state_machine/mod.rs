@@ -55,6 +55,8 @@ pub use snapshot::{SnapshotPin, snapshot_history, snapshot_meta, stored_meta};
 pub use snapshot_builder::{CommitGuard, GroupSnapshotBuilder};
 use tokio::sync::watch;
 
+use crate::GroupLog;
+use crate::log_store::EntryReader;
 use crate::types::*;
 
 /// The map, shared by the task that applies entries and the tasks that read.
@@ -130,6 +132,8 @@ impl ApplyObserver for () {
 pub struct GroupStateMachine {
     group: GroupId,
     map: SharedMap,
+    /// The log from which this state machine was restored, and reads the entries behind placeholders.
+    log: Option<GroupLog>,
     applied: watch::Sender<Option<LogId>>,
     membership: StoredMembership,
     /// The first applied entry of each recent leader. Snapshots store them.
@@ -165,6 +169,7 @@ impl GroupStateMachine {
         Self {
             group,
             map: Arc::new(RwLock::new(map)),
+            log: None,
             applied: watch::Sender::new(None),
             membership: StoredMembership::default(),
             leaderships: Leaderships::default(),
@@ -379,10 +384,15 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         self.complete_pending_install().await?;
 
         let mut took_long = false;
-        while let Some((entry, responder)) = entries.try_next().await? {
+        let mut reader = EntryReader::default();
+        while let Some((mut entry, responder)) = entries.try_next().await? {
             // A live-installed snapshot already contains these entries.
             if Some(entry.log_id) <= self.installed_through {
                 continue;
+            }
+
+            if let Some(log) = &self.log {
+                entry = reader.read(log, entry.log_id, entries.size_hint().0).await?;
             }
 
             // Thousands of entries may be ready at once. Let other tasks run periodically, and after every

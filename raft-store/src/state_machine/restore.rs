@@ -26,9 +26,8 @@ use crate::types::*;
 
 impl GroupStateMachine {
     /// Loads the group's current snapshot, using the map in `preloads` if it is there, and then applies the
-    /// following entries that `log` knows to be committed. Must be called before openraft gets either.
-    /// Otherwise openraft would read these entries twice (once just for memberships) and apply them one by
-    /// one.
+    /// following entries that `log` knows to be committed. Must be called before openraft gets either,
+    /// because the state machine reads all later entries from this log too.
     ///
     /// # Errors
     /// If the log or the snapshot cannot be read.
@@ -47,6 +46,8 @@ impl GroupStateMachine {
         preloads: &SnapshotPreloads,
         exempt: &[Key],
     ) -> io::Result<()> {
+        self.log = Some(log.clone());
+
         let loaded = preloads.take(self.group).await;
         if let Some(Snapshot { meta, snapshot }) = self.get_current_snapshot().await?
             && meta.last_log_id > self.last_applied()

@@ -350,6 +350,15 @@ impl SharedLog {
         blocking::run(|| load_all(locations)).await.map_err(io::Error::other)?
     }
 
+    /// Returns the ids of the available entries of `start..end` in order, without reading the disk.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed; see [`Self::health`].
+    pub fn ids(&self, group: GroupId, start: u64, end: u64) -> io::Result<Vec<EntryId>> {
+        self.memory().ids(group, start, end)
+    }
+
     /// Returns where a group's log begins and ends.
     ///
     /// # Errors

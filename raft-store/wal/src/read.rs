@@ -41,6 +41,13 @@ impl EntryLocation {
         }
     }
 
+    pub(crate) fn id(&self) -> EntryId {
+        match self {
+            Self::Cached(entry) => entry.id,
+            Self::Stored { id, .. } => *id,
+        }
+    }
+
     pub(crate) fn is_stored(&self) -> bool {
         matches!(self, Self::Stored { .. })
     }

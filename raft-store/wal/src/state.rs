@@ -157,6 +157,14 @@ impl WalState {
         Ok(locations)
     }
 
+    /// Returns the ids of the available entries of `start..end`.
+    pub(crate) fn ids(&self, group: GroupId, start: u64, end: u64) -> io::Result<Vec<EntryId>> {
+        self.check()?;
+        let Some(view) = self.view.groups.get(&group) else { return Ok(Vec::new()) };
+        let stored = view.stored(start, end).map(|index| Ok(self.stored(group, index)?.id()));
+        stored.chain(view.cached(start, end).map(|cached| Ok(cached.entry.id))).collect()
+    }
+
     fn stored(&self, group: GroupId, index: u64) -> io::Result<EntryLocation> {
         self.entries(group)
             .and_then(|entries| entries.get(index))

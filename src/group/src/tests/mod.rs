@@ -4,6 +4,7 @@
 //! periods in which a replica refuses to vote, and key expiry), to pace a load, or to show that nothing
 //! happens.
 
+mod backlog;
 mod batching;
 mod election;
 mod expiry;
