@@ -201,13 +201,9 @@ impl SnapshotDatabase {
             return Err(SnapshotError::Lost(id));
         }
         self.flush_now(&mut state)?;
-        self.close_if_large(&mut state)
-    }
 
-    /// Closes the database if it uses at least a quarter of the memory limit of all databases. No further
-    /// write is expected soon, so nothing else would close it.
-    fn close_if_large(&self, state: &mut DatabaseState) -> Result<()> {
-        if state.resident >= self.disk.resident_max() / 4 { self.close(state) } else { Ok(()) }
+        // No further write is expected soon, so nothing else would free the memory of a large database.
+        if state.resident >= self.disk.resident_max() / 4 { self.close(&mut state) } else { Ok(()) }
     }
 
     fn flush_now(&self, state: &mut DatabaseState) -> Result<()> {
@@ -237,7 +233,9 @@ impl SnapshotDatabase {
         self.group.get_or_init(|| change.group);
         self.insert(&mut state, &key, &value)?;
         self.flush_now(&mut state)?;
-        self.close_if_large(&mut state)
+
+        // This is the last write, and even an empty sled instance takes megabytes.
+        self.close(&mut state)
     }
 
     /// Closes the database to free its memory. The next call opens it again.
