@@ -153,7 +153,7 @@ impl MemoryPlan {
             log_queue_bytes: (2 * share).min(32 * MIB).min(log_cache_bytes),
             allocator_bytes: share.min(24 * MIB),
             append_bytes: share.min(8 * MIB),
-            change_bytes: share.min(8 * MIB),
+            change_bytes: share.min(4 * MIB),
             backlog_bytes: share.min(32 * MIB),
             script_cache_bytes: share.min(16 * MIB),
             log_cache_bytes,

@@ -288,6 +288,10 @@ pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of changes in one page of the change feed.
 pub const CHANGES_PAGE_MAX: usize = 1024;
+/// The size in bytes at which a chunk of the change history is full.
+pub const CHANGE_CHUNK_BYTES_MAX: usize = 32 << 10;
+/// A small change history has smaller chunks, so that it has at least this many. It drops one at a time.
+pub const CHANGE_CHUNKS_MIN: usize = 16;
 /// Maximum number of latches (the leader's reservations of keys for a transaction), and of writes that wait
 /// for them, in one group.
 pub const LATCH_TICKETS_MAX: usize = 65_536;

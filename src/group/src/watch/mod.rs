@@ -7,12 +7,12 @@
 //! counter that numbers the group's writes (its `version`) when a change became visible.
 
 pub(crate) mod blocked_keys;
+mod history;
 pub(crate) mod keyspace_events;
 pub(crate) mod lock_queues;
 pub(crate) mod ownership;
 pub(crate) mod wait_table;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use self::history::{ChangeHistory, PackedChange};
 use self::ownership::SlotOwnership;
 use crate::limits::CHANGES_PAGE_MAX;
 
@@ -73,12 +74,27 @@ impl WatchedKeys {
 
     /// Returns whether a change may affect these keys.
     pub fn include(&self, change: &ChangeRecord) -> bool {
+        self.include_kind(&change.kind)
+    }
+
+    fn include_packed(&self, change: &PackedChange<'_>) -> bool {
+        match change.subject() {
+            Ok(key) => self.include_key(key),
+            Err(kind) => self.include_kind(kind),
+        }
+    }
+
+    fn include_key(&self, key: &[u8]) -> bool {
+        match self {
+            Self::One(watched) => key == watched,
+            Self::Prefix(watched) => key.starts_with(watched),
+        }
+    }
+
+    fn include_kind(&self, kind: &ChangeKind) -> bool {
         let (Self::One(watched) | Self::Prefix(watched)) = self;
-        match (&change.kind, self) {
-            (ChangeKind::Put(key) | ChangeKind::Removed(key, _), Self::One(_)) => key.as_bytes() == watched,
-            (ChangeKind::Put(key) | ChangeKind::Removed(key, _), Self::Prefix(_)) => {
-                key.as_bytes().starts_with(watched)
-            }
+        match (kind, self) {
+            (ChangeKind::Put(key) | ChangeKind::Removed(key, _), _) => self.include_key(key.as_bytes()),
             (
                 ChangeKind::Flushed(_, slots)
                 | ChangeKind::Invalidated(_, slots)
@@ -188,8 +204,7 @@ struct BufferedChanges {
     next: u64,
     /// The position up to which changes are no longer available.
     compacted: ChangePosition,
-    changes: VecDeque<(ChangePosition, ChangeRecord)>,
-    bytes: usize,
+    changes: ChangeHistory,
 }
 
 impl BufferedChanges {
@@ -199,13 +214,12 @@ impl BufferedChanges {
         until: Revision,
         keys: &WatchedKeys,
     ) -> Option<PositionedChange> {
-        let mut later = self.changes.iter().rev().take_while(|(position, _)| *position > after);
-        let (position, change) = later.find(|(_, change)| {
-            matches!(change.kind, ChangeKind::AcquiredSlots(..))
-                && change.revision <= until
-                && keys.include(change)
-        })?;
-        Some(PositionedChange { position: *position, change: change.clone() })
+        let migration = self.changes.after(after).rfind(|change| {
+            matches!(change.subject(), Err(ChangeKind::AcquiredSlots(..)))
+                && change.revision() <= until
+                && keys.include_packed(change)
+        });
+        migration.map(|change| change.unpack())
     }
 }
 
@@ -236,13 +250,9 @@ impl ChangeBuffer {
         }
         buffer.next = index + 1;
         for (item, change) in (0..).zip(changes) {
-            buffer.bytes += bytes_of(&change);
-            buffer.changes.push_back((ChangePosition { index, item }, change));
+            buffer.changes.push(ChangePosition { index, item }, change, share);
         }
-        while buffer.bytes > share
-            && let Some((position, change)) = buffer.changes.pop_front()
-        {
-            buffer.bytes -= bytes_of(&change);
+        if let Some(position) = buffer.changes.shrink_to(share) {
             buffer.compacted = position;
         }
         drop(buffer);
@@ -288,16 +298,14 @@ impl ChangeBuffer {
         if after < buffer.compacted {
             return None;
         }
-        for (position, change) in
-            buffer.changes.range(buffer.changes.partition_point(|(position, _)| *position <= after)..)
-        {
+        for change in buffer.changes.after(after) {
             if page.changes.len() >= CHANGES_PAGE_MAX {
                 page.end = page.changes.last()?.position;
-                page.revision = change.revision.previous();
+                page.revision = change.revision().previous();
                 break;
             }
-            if request.keys.include(change) {
-                page.changes.push(PositionedChange { position: *position, change: change.clone() });
+            if request.keys.include_packed(&change) {
+                page.changes.push(change.unpack());
             }
         }
 
@@ -314,14 +322,6 @@ impl Drop for ChangeBuffer {
 /// Returns the position after all changes of the previous entry.
 fn before(index: u64) -> ChangePosition {
     index.checked_sub(1).map_or(ChangePosition::default(), ChangePosition::end_of)
-}
-
-fn bytes_of(change: &ChangeRecord) -> usize {
-    let name = match &change.kind {
-        ChangeKind::Invalidated(invalidation, _) => invalidation.name().len(),
-        _ => change.key().map_or(0, |key| key.as_bytes().len()),
-    };
-    size_of::<(ChangePosition, ChangeRecord)>() + name
 }
 
 #[cfg(test)]
@@ -418,12 +418,13 @@ mod tests {
         assert_eq!(page(8, 6), None, "earlier entries were replayed at startup");
         assert_eq!(page(9, 8), None, "the next entry was not buffered either");
 
-        // Fill the buffer, so that it drops entry 8.
-        let many = (recent.shared.bytes_max / bytes_of(&put(1))) as u64;
+        // Fill the buffer, so that it drops entry 8. A change takes more than 20 bytes.
+        let many = recent.shared.bytes_max as u64 / 20;
         for index in 9..9 + many {
             recent.add(index, vec![put(index)]);
         }
         assert_eq!(page(8 + many, 7), None);
+        assert!(page(8 + many, many / 2).is_some(), "a change with a short key takes under 40 bytes");
         let from = 8 + many - 2_000;
         let length = CHANGES_PAGE_MAX as u64;
         let full = page(8 + many, from).unwrap();

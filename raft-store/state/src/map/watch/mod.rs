@@ -25,8 +25,7 @@ const KEY_BUFFER_BYTES: usize = 16 << 10;
 pub struct ChangeFeed {
     is_enabled: bool,
     changes: Vec<ChangeRecord>,
-    /// The buffer for the next keys. Changes are retained for a while, and separate allocations would each
-    /// pin a memory page that otherwise contains only deleted data.
+    /// The buffer for the next long keys, which saves an allocation for each.
     buffer: BytesMut,
 }
 
