@@ -18,6 +18,8 @@ mod glibc;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod relocation;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod resident_limit;
 mod search_path;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -113,13 +115,30 @@ static TRIM_LOCK: Mutex<()> = Mutex::new(());
 /// Returns the process's resident set size in bytes. Returns `None` if it is unavailable, and in a
 /// simulation, where it would be nondeterministic.
 pub fn resident_bytes() -> Option<u64> {
+    status_bytes("VmRSS:")
+}
+
+/// Like [`resident_bytes`], but without the pages of files, such as the program's code.
+pub fn anonymous_bytes() -> Option<u64> {
+    status_bytes("RssAnon:")
+}
+
+fn status_bytes(field: &str) -> Option<u64> {
     if runs_inline() {
         return None;
     }
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = resident.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix(field))?;
+    let kib: u64 = size.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib << 10)
+}
+
+/// Runs `copy`, which replaces neighbouring blocks with copies. The copies fill gaps or lie next to each
+/// other, and the old blocks become one free range.
+pub fn relocate<T>(copy: impl FnOnce() -> T) -> T {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    let _relocation = relocation::Relocation::begin();
+    copy()
 }
 
 /// Returns all free memory to the operating system. Other allocations block meanwhile.

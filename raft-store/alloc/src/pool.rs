@@ -10,7 +10,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::{LARGE_BLOCK_BYTES, glibc, resident_limit, thread_cache};
+use crate::{LARGE_BLOCK_BYTES, glibc, relocation, resident_limit, thread_cache};
 
 /// The maximum number of pooled blocks, and their maximum total size.
 const BLOCKS_MAX: usize = 32;
@@ -186,7 +186,7 @@ unsafe fn dealloc_uncached(start: *mut u8, layout: Layout) {
             // A thread's cache has no capacity until it is opened, so the first free on each thread arrives
             // here.
             thread_cache::open();
-            glibc::free(start);
+            relocation::free(start);
         }
     }
 }

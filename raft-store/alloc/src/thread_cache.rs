@@ -137,6 +137,23 @@ pub(crate) fn open() {
     let _ = OWNER.try_with(|_| ());
 }
 
+/// Empties this thread's cache, which accepts no blocks until [`resume`].
+pub(crate) fn suspend() {
+    open();
+    free_cached();
+    CACHE.with(|cache| cache.set_room(0));
+}
+
+/// Ends a [`suspend`], unless the thread is exiting.
+pub(crate) fn resume() {
+    let _ = OWNER.try_with(|_| CACHE.with(|cache| cache.set_room(CACHED_BYTES_MAX)));
+}
+
+/// Returns the block size of each size class.
+pub(crate) fn class_sizes() -> impl Iterator<Item = usize> {
+    (0..SIZE_CLASSES).map(bytes_of)
+}
+
 /// Frees this thread's cached blocks, each of which prevents its page from being released.
 pub(crate) fn free_cached() {
     CACHE.with(FreeLists::clear);
