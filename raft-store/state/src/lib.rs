@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+mod block;
 pub mod chunk;
 pub mod collection;
 pub mod command;

@@ -13,6 +13,7 @@
 //!       └─ run
 //! ```
 
+mod blocks;
 pub(crate) mod bulk;
 pub(crate) mod diff;
 

@@ -19,6 +19,7 @@ use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_primitives::time::GroupTime;
 
+use super::defragment::{Path, Visit};
 use crate::key_hash::{KeyHash, KeyLocation};
 
 /// The most items in one sorted run of the expiry index. An insert moves half of them on average.
@@ -250,6 +251,19 @@ impl ExpiryIndex {
     pub(crate) fn pick(&self, bits: u64) -> Option<ExpiryItem> {
         let run = &self.runs[((bits >> 32) as usize).checked_rem(self.runs.len())?];
         Some(run.items[(bits as u32 as usize).checked_rem(run.items.len())?])
+    }
+
+    pub(super) fn list_runs(&self, visit: &mut Visit<'_>) {
+        for run in &self.runs {
+            (visit.below)(Path::ExpiryRun(run.first));
+        }
+    }
+
+    pub(super) fn visit_run(&mut self, item: ExpiryItem, visit: &mut Visit<'_>) {
+        let at = self.run_of(item);
+        if let Some(run) = self.runs.get_mut(at) {
+            (visit.block)(&mut run.items);
+        }
     }
 
     /// Returns the index of the last run that starts at or before `item`, or 0 if none does.

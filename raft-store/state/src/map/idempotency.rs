@@ -114,6 +114,11 @@ pub(super) fn stated_time_if_expired(found: &FoundRecord<'_>, now: GroupTime) ->
 }
 
 impl Records {
+    /// Returns the tables, for changes that leave the records as they are.
+    pub(super) fn tables_mut(&mut self) -> &mut Slots {
+        &mut self.tables
+    }
+
     /// Wraps restored tables. Only lookups work until [`Self::index`] is called.
     pub(super) fn unindexed(tables: Slots) -> Self {
         Self { tables, accounts: BTreeMap::new() }

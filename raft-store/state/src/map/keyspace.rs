@@ -199,6 +199,12 @@ impl Keyspace {
         &self.slots
     }
 
+    /// Returns the tables of the keys or of the idempotency records, and the keys' expiry index, for
+    /// defragmentation.
+    pub(super) fn block_owners(&mut self, has_records: bool) -> (&mut Slots, &mut ExpiryIndex) {
+        (if has_records { self.records.tables_mut() } else { &mut self.slots }, &mut self.expiry_index)
+    }
+
     pub(super) fn records(&self) -> &Records {
         &self.records
     }

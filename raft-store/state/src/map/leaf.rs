@@ -19,11 +19,14 @@ use quorate_primitives::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX}
 use quorate_primitives::slot::Slot;
 use quorate_primitives::time::GroupTime;
 
+use super::defragment::{Path, Visit};
 use super::expiry_index::ExpiryItem;
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record, Stamp, field_expiry_time_of};
+use super::slot_tree::NodeNumber;
 use super::{Entry, ValuePart, usage};
-use crate::collection::{Collection, CollectionReply};
+use crate::block::visit_vector;
+use crate::collection::{Collection, CollectionReply, PagedList};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
 use crate::key_hash::{KeyHash, KeyRef, hash_of};
 use crate::reply_budget::ReplyBudget;
@@ -418,6 +421,30 @@ impl Leaf {
         *self = Self::new(page, large.cloned().collect());
     }
 
+    /// Visits the page and the large strings for defragmentation. `node` is this leaf.
+    pub(super) fn visit(&mut self, slot: Slot, node: NodeNumber, visit: &mut Visit<'_>) -> Option<()> {
+        self.page.visit(visit.block);
+        for (value, large) in (0..).zip(visit_vector(self.large.as_mut()?, visit.block)?) {
+            match large {
+                LargeValue::Bytes(bytes) => (visit.block)(bytes),
+                LargeValue::Collection(collection) => {
+                    for part in 0..collection.parts().len() as u8 {
+                        (visit.below)(Path::List { slot, node, value, part, run: None });
+                    }
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Returns one list of the large value with this number, unless another leaf shares that value.
+    pub(super) fn unshared_list(&mut self, value: u16, part: u8) -> Option<&mut PagedList> {
+        match Arc::get_mut(self.large.as_mut()?)?.get_mut(usize::from(value))? {
+            LargeValue::Collection(collection) => collection.parts_mut().into_iter().nth(part.into()),
+            LargeValue::Bytes(_) => None,
+        }
+    }
+
     /// Replaces the large value of the record at index `at` with `new`. `had` says whether there was one.
     fn put_large(&mut self, at: usize, had: bool, new: Option<LargeValue>) {
         if !had && new.is_none() {
@@ -425,6 +452,7 @@ impl Leaf {
         }
         let rank = if self.large.is_some() { self.rank(at) } else { 0 };
         let large = Arc::make_mut(self.large.get_or_insert_default());
+        large.reserve_exact(usize::from(!had));
         large.splice(rank..rank + usize::from(had), new);
         if large.is_empty() {
             self.large = None;

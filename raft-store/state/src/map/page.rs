@@ -23,6 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::record::{BESIDES_KEY_BYTES_MAX, Record, key_of};
+use crate::block::VisitBlock;
 use crate::key_hash::{KeyHash, KeyRef, hash_of};
 
 /// A page longer than this is split, so a write copies at most this much. A larger limit lowers the page
@@ -68,6 +69,10 @@ impl RecordPage {
     /// Returns a number that is equal exactly for pages that share their allocation.
     pub(super) fn address(&self) -> usize {
         self.0.as_ptr().addr()
+    }
+
+    pub(super) fn visit(&mut self, visit: VisitBlock<'_>) {
+        visit(&mut self.0);
     }
 
     pub(super) fn of<const N: usize>(pieces: &[Piece<'_>; N]) -> Self {

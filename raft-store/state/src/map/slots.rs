@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use quorate_primitives::slot::{SLOTS, Slot};
 
+use super::defragment::{Path, Visit};
 use super::leaf::{EntrySummary, FoundRecord, NewEntry};
-use super::slot_tree::SlotTable;
+use super::slot_tree::{NodeNumber, SlotTable};
 use super::tombstone_versions::TombstoneVersions;
 use super::usage::{SLOT_OVERHEAD_BYTES, UsageByNamespace};
 use crate::key_hash::{KeyHash, KeyRef};
@@ -27,6 +28,12 @@ const _: () = assert!(PAGES * PAGE_SLOTS == SLOTS as usize);
 struct SlotPage {
     tables: [Option<Arc<SlotTable>>; PAGE_SLOTS],
     tombstones: TombstoneVersions,
+}
+
+impl Default for SlotPage {
+    fn default() -> Self {
+        Self { tables: [const { None }; PAGE_SLOTS], tombstones: TombstoneVersions::default() }
+    }
 }
 
 /// All entries of a map.
@@ -165,6 +172,32 @@ impl Slots {
         self.pages.into_iter().flatten().flat_map(|page| Arc::unwrap_or_clone(page).tables).flatten()
     }
 
+    /// Visits a place for defragmentation. Returns `None` if it is gone or shared.
+    pub(super) fn visit(&mut self, path: Path, visit: &mut Visit<'_>) -> Option<()> {
+        let (Path::SlotPage(slot) | Path::Node { slot, .. } | Path::List { slot, .. }) = path else {
+            let used = self.pages.iter().enumerate().filter(|(_, page)| page.is_some());
+            used.for_each(|(number, _)| (visit.below)(Path::SlotPage((number * PAGE_SLOTS) as Slot)));
+            return Some(());
+        };
+        let (number, index) = address(slot);
+        let page = self.pages.get_mut(number)?.as_mut()?;
+
+        if path == Path::SlotPage(slot) {
+            (visit.block)(page);
+            let tables = visit.enter(page)?.tables.iter().zip(slot..);
+            for (_, slot) in tables.filter(|(table, _)| table.is_some()) {
+                (visit.below)(Path::Node { slot, node: NodeNumber::TABLE });
+            }
+            return Some(());
+        }
+
+        let table = visit.enter(page)?.tables[index].as_mut()?;
+        if matches!(path, Path::Node { node: NodeNumber::TABLE, .. }) {
+            (visit.block)(table);
+        }
+        visit.enter(table)?.visit(path, visit)
+    }
+
     fn table_cell(&mut self, slot: Slot) -> &mut Option<Arc<SlotTable>> {
         &mut self.page_of(slot).tables[address(slot).1]
     }
@@ -173,13 +206,7 @@ impl Slots {
         if self.pages.is_empty() {
             self.pages.resize_with(PAGES, || None);
         }
-        let empty = || {
-            Arc::new(SlotPage {
-                tables: [const { None }; PAGE_SLOTS],
-                tombstones: TombstoneVersions::default(),
-            })
-        };
-        Arc::make_mut(self.pages[address(slot).0].get_or_insert_with(empty))
+        Arc::make_mut(self.pages[address(slot).0].get_or_insert_default())
     }
 }
 

@@ -17,10 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use super::leaf::EntrySummary;
 use super::record::{INLINE_VALUE_BYTES_MAX, Record};
+use crate::block::VisitBlock;
 use crate::key_hash::KeyRef;
 
 /// The usage of a set of entries: their number, size and expiry times.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+// Each slot's table has one, which the alignment of `u128` would make 16 bytes larger.
+#[repr(Rust, packed(8))]
 pub struct Usage {
     /// The number of entries, including expired ones that are not removed yet.
     pub keys: u64,
@@ -131,6 +134,10 @@ impl UsageByNamespace {
 
     fn index_of(&self, namespace: NamespaceId) -> Result<usize, usize> {
         self.others.binary_search_by_key(&namespace, |(other, _)| *other)
+    }
+
+    pub(super) fn visit(&mut self, visit: VisitBlock<'_>) {
+        visit(&mut self.others);
     }
 
     pub(super) fn has_field_expiry_times(&self) -> bool {

@@ -12,12 +12,14 @@
 //!                                                   what fits into one of them
 //! ```
 
+mod blocks;
 mod node;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
+pub(super) use blocks::NodeNumber;
 pub(crate) use node::LeafCursor;
 use quorate_primitives::time::GroupTime;
 
@@ -201,7 +203,7 @@ impl TableBranch {
         let hash = entry.hash;
         let at = self.child_of(entry.hash, entry.key);
         let Some(child) = self.children.get_mut(at) else {
-            self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
+            self.insert_child(0, Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
             return None;
         };
 
@@ -224,6 +226,12 @@ impl TableBranch {
             self.rebalance(at);
         }
         old
+    }
+
+    /// Reserves no spare capacity, because a map has thousands of tables, and most have few children.
+    fn insert_child(&mut self, at: usize, child: Child) {
+        self.children.reserve_exact(1);
+        self.children.insert(at, child);
     }
 
     /// Inserts a leaf at `at`, followed by the `upper` part of a leaf that was split for it.
@@ -271,7 +279,7 @@ impl TableBranch {
         {
             let node = child.node.split();
             let upper = Child { hash: node.first().0, node };
-            self.children.insert(at + 1, upper);
+            self.insert_child(at + 1, upper);
             self.rebalance(at + 1);
             return self.rebalance(at);
         }
