@@ -20,6 +20,7 @@
 mod conformance;
 #[cfg(test)]
 mod crash;
+mod defragmentation;
 mod log_store;
 pub mod messages;
 #[cfg(feature = "mutants")]
@@ -36,6 +37,7 @@ mod state_machine;
 pub mod types;
 pub mod version_1;
 
+pub use defragmentation::Defragmentation;
 pub use log_store::{GroupLog, PublishedState, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]
 pub use runtime::Runtime;

@@ -212,12 +212,16 @@ def test_fragmented_node_evicts(testbed, limits_mib, popular_one_in):
             read(leader.resp, SMALL_KEYS[::popular_one_in])
             assert write(leader.resp, LARGE_KEYS[first : first + 1000], 20_000) == []
         await_identical(cluster.nodes)
-    assert "the node stores less than --memory-max" in smallest.output()
     assert leader.api("GET", "/v1/cluster/nodes/1")["memory_bytes"] > 88 * MIB, "half of the cache stays in use"
+
+    def memory_limit():
+        return smallest.api("GET", f"/v1/cluster/nodes/{smallest.id}")["memory_max_bytes"]
+
+    wait_until("the gaps no longer lower the limit", lambda: memory_limit() == 176 * MIB, 60)
 
 
 @pytest.mark.parametrize("limits_mib", FRAGMENTED_LIMITS_MIB, ids=str)
-def test_fragmented_node_refuses_writes(testbed, limits_mib):
+def test_fragmented_node_fills_again_without_a_restart(testbed, limits_mib):
     cluster, containers = start_for_fragmentation(testbed, limits_mib, "noeviction")
     leader = cluster.node(1)
     with no_node_killed(containers), Connection(leader.resp) as connection:
@@ -225,17 +229,15 @@ def test_fragmented_node_refuses_writes(testbed, limits_mib):
         # values.
         for first in range(0, len(SMALL_KEYS), 1000):
             connection.call("DEL", *(f"key:{n}" for n in SMALL_KEYS[first : first + 1000] if n % 4))
-        error = write(leader.resp, LARGE_KEYS, 20_000)[0]
-        print(error)
-        assert error.startswith("-OOM") and "fragmentation" in error and "restart" in error
+
+        def writes_all():
+            errors = write(leader.resp, LARGE_KEYS[:5000], 20_000)
+            assert all(error.startswith("-OOM") and "fragmentation" in error for error in errors), errors
+            return not errors
+
+        wait_until("the gaps are closed", writes_all, 60)
         assert call(leader.resp, "EXISTS", *(f"key:{n}" for n in SMALL_KEYS[::4])) == len(SMALL_KEYS) // 4
         await_identical(cluster.nodes)
-    with no_node_killed(containers):
-        for node in cluster.nodes:
-            call(node.resp, "SAVE")
-            node.kill()
-            node.restart()
-        wait_until("the restarts have closed the gaps", lambda: write(leader.resp, LARGE_KEYS[:5000], 20_000) == [])
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])

@@ -292,6 +292,14 @@ pub const COPIED_BYTES_PER_COMMAND: u64 = 8 << 10;
 pub const COPY_WAIT_MS_MAX: u64 = 2000;
 /// How often a log entry that waits for a snapshot to release memory checks the memory again, in ms.
 pub const COPY_WAIT_POLL_MS: u64 = 2;
+
+/// The most bytes that one step of defragmentation moves. A step blocks the event loop, but only the gaps
+/// among its blocks merge, so a much smaller one would free no whole memory page.
+pub const DEFRAGMENT_STEP_BYTES: u64 = 256 << 10;
+/// The most blocks that one step of defragmentation moves.
+pub const DEFRAGMENT_STEP_BLOCKS: usize = 256;
+/// The number of blocks or places after which a step of defragmentation stops listing them.
+pub const DEFRAGMENT_STEP_LISTED: usize = 2048;
 /// The bytes of a map that are freed before the memory is released to the OS. Releasing it blocks other
 /// allocations for a few milliseconds.
 pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;

@@ -129,18 +129,6 @@ pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
 /// How often a node warns that heap fragmentation lowers its memory limit.
 pub const GAP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
-/// the process's memory beyond its maps and log.
-pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
-
-/// A node releases freed memory to the OS once it reaches the memory in use divided by this number, clamped
-/// to `MEMORY_RELEASE_BYTES_MIN` and `MEMORY_RELEASE_BYTES_MAX`.
-pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
-
-/// Freed memory, in bytes, at which a node always releases it to the OS. Releasing this much blocks
-/// allocations for a few milliseconds.
-pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
-
 /// How often a starting node checks whether it can serve the requests that it holds.
 pub const START_HOLD_POLL: Duration = Duration::from_millis(5);
 /// How long a node that cannot start waits for the replicas that it has already opened to close.

@@ -315,6 +315,7 @@ impl ControlPlane {
         self.spawn("new leaders", crate::health::new_leaders::follow(self.reports.node.clone()));
         self.spawn("node report", self.reports.clone().run());
         self.spawn("node monitor", self.monitor.clone().watch_local());
+        self.spawn("memory release", storage.clone().release_memory());
         self.spawn("metrics history", self.history.clone().run());
         self.spawn("events", self.events.clone().run(self.reports.clone()));
         self.spawn(

@@ -106,6 +106,7 @@ pub use migration::{MigrationSource, ReleasedSlots};
 pub use open_replica::settings;
 pub use propose::{Batch, LatchId, ProposeError, UsedNamespaces};
 pub use quotas::ReplicaQuotas;
+pub use raft_store::Defragmentation;
 pub use read::follower::{ReadIndex, ReadIndexRequest};
 pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult, ReadEpochs};
 pub use read::round::{ReadRounds, serve_votes};

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_primitives::key::NamespaceId;
 use quorate_state::command::decode_commands;
+use raft_store::Defragmentation;
 use tokio::time::Instant;
 
 use crate::eviction::{
@@ -31,6 +32,11 @@ pub struct ReplicaQuotas {
 impl ReplicaQuotas {
     pub(crate) fn new(leadership: Leadership, batcher: Batcher) -> Self {
         Self { leadership, batcher, growth_base: AtomicU64::new(0) }
+    }
+
+    /// Includes this replica's map in a pass of defragmentation.
+    pub fn add_to(&self, pass: &mut Defragmentation) {
+        pass.add(&self.leadership.map);
     }
 
     /// Sets the group's share of memory.

@@ -316,6 +316,23 @@ pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
 /// The bytes lost to heap fragmentation are rounded up to a multiple of this, because each change is
 /// reported to the peers.
 pub const GAP_STEP_BYTES: u64 = 1 << 20;
+/// How often an active node checks whether it can return memory to the operating system.
+pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_millis(500);
+/// A busy node returns unused memory once that has grown by the memory in use divided by this number.
+pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
+/// The least growth of the unused memory that a busy node returns, in bytes.
+pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
+/// The growth of the unused memory at which a node always returns its free pages, in bytes. Returning this
+/// much blocks allocations for a few milliseconds.
+pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
+/// An idle node, and one whose gaps lower its memory limit, tolerate this many times less growth.
+pub const MEMORY_RELEASE_PROMPT_DIVISOR: u64 = 4;
+/// The pause after each step of defragmentation.
+pub const DEFRAGMENT_STEP_PAUSE: Duration = Duration::from_millis(1);
+/// The least time between two passes of defragmentation, unless the gaps lower the memory limit.
+pub const DEFRAGMENT_PASS_PAUSE: Duration = Duration::from_secs(5);
+/// A pass of defragmentation returns the free pages whenever it has moved this many bytes.
+pub const DEFRAGMENT_TRIM_BYTES: u64 = 16 << 20;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 /// While its replica's staleness is unknown, a local read waits for the request timeout divided by this

@@ -5,6 +5,7 @@
 //! fault.
 
 mod cluster_version;
+mod defragmentation;
 mod eviction;
 mod final_read;
 mod idempotency;
@@ -38,6 +39,7 @@ pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
         Box::new(locks::LockWorkload::new(seed, plan)),
         Box::new(idempotency::IdempotencyWorkload::new(seed, plan)),
         Box::new(removals::RemovalWorkload::new(seed, plan)),
+        Box::<defragmentation::Passes>::default(),
         Box::<cluster_version::VersionWatch>::default(),
     ]
 }

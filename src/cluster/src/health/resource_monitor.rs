@@ -15,14 +15,13 @@ use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::{Storage, describe_gaps};
 use quorate_node::{ClusterClock, Node};
-use quorate_primitives::{GroupId, NodeId, blocking};
+use quorate_primitives::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::limits::{
-    GAP_WARNING_INTERVAL, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
-    MEMORY_RELEASE_DIVISOR, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
+    GAP_WARNING_INTERVAL, LINK_BROKEN_AFTER, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::wall_clock_steps::log_wall_clock_steps;
 
@@ -129,10 +128,6 @@ impl NodeMonitor {
     /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
     /// full. It is separate from reconciliation, which may block on other nodes.
     pub(crate) async fn watch_local(self: Arc<Self>) {
-        // The overhead is the resident memory outside the maps and the log. This is its lowest value since
-        // memory was last returned to the OS. It starts at zero, so that what the recovery has freed is
-        // returned too.
-        let mut overhead_min = 0;
         let mut next_warning = Instant::now();
 
         loop {
@@ -142,22 +137,9 @@ impl NodeMonitor {
             self.cluster_clock.keep_up_with_groups();
             log_wall_clock_steps(&self.storage, &self.requests);
 
-            quorate_alloc::free_cached_blocks();
-            quorate_alloc::measure_gaps();
+            self.storage.measure_memory();
             if Instant::now() >= next_warning && self.warn_of_gaps() {
                 next_warning = Instant::now() + GAP_WARNING_INTERVAL;
-            }
-
-            // Return memory to the OS once the overhead has grown enough since its lowest point.
-            let used = self.storage.measure_memory();
-            let overhead =
-                quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
-            overhead_min = overhead_min.min(overhead);
-            if overhead - overhead_min
-                >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX)
-            {
-                overhead_min = u64::MAX;
-                blocking::spawn(quorate_alloc::trim);
             }
 
             self.transfer_leaders_if_disk_full().await;

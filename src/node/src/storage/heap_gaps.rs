@@ -1,6 +1,6 @@
 //! Lowers the node's memory limit while heap fragmentation leaves less usable memory than `memory-max`
 //! (`docs/design/memory.md`). The *gaps* are the free memory between values that the allocator cannot
-//! return to the operating system.
+//! return to the operating system. Writes can open them faster than defragmentation closes them.
 //!
 //! The node reports the lower limit to the leaders, which treat it like a node with less memory. They evict
 //! keys or refuse writes, so the gaps never affect how a replica applies the log.
@@ -16,8 +16,8 @@ use crate::limits::GAP_STEP_BYTES;
 /// Returns the reason for a lowered memory limit, and the remedies.
 pub fn describe_gaps(gap_bytes: u64) -> String {
     format!(
-        "{} of its memory are gaps that removed values have left between the others (fragmentation); send \
-         SAVE to the node and restart it to close the gaps, or give it more memory",
+        "{} of its memory are gaps that removed values have left between the others (fragmentation); the \
+         node closes them in the background, so retry later, or give it more memory",
         format_bytes(gap_bytes)
     )
 }

@@ -15,6 +15,7 @@ mod frozen_views;
 mod generation;
 mod heap_gaps;
 pub mod identity;
+mod memory_release;
 mod own_address;
 mod replica_registry;
 mod saves;
