@@ -18,19 +18,35 @@ fn lowest_limit(membership: &str, mount: &Path) -> Option<u64> {
     let limits = membership.lines().filter_map(|line| {
         let (controllers, cgroup) = line.split_once(':')?.1.split_once(':')?;
 
-        // A line is `ID:CONTROLLERS:PATH`. The line of cgroup v2 names no controllers, and its file says
-        // `max` if there is no limit, which does not parse as a number.
-        let (root, file) = if controllers.is_empty() {
-            (mount.to_owned(), "memory.max")
+        // A line is `ID:CONTROLLERS:PATH`, and that of cgroup v2 names no controllers.
+        let directories = Path::new(cgroup.trim_start_matches('/')).ancestors();
+        if controllers.is_empty() {
+            directories.filter_map(|directory| version_2_limit(&mount.join(directory))).min()
         } else if controllers.split(',').any(|controller| controller == "memory") {
-            (mount.join("memory"), "memory.limit_in_bytes")
+            directories.filter_map(|directory| version_1_limit(&mount.join("memory").join(directory))).min()
         } else {
-            return None;
-        };
-        let limit = |dir: &Path| read_to_string(root.join(dir).join(file)).ok()?.trim().parse::<u64>().ok();
-        Path::new(cgroup.trim_start_matches('/')).ancestors().filter_map(limit).min()
+            None
+        }
     });
     limits.min().filter(|&limit| limit < UNLIMITED_MIN)
+}
+
+/// Above `memory.high`, the kernel stalls a process that has no swap instead of killing it.
+fn version_2_limit(cgroup: &Path) -> Option<u64> {
+    ["memory.max", "memory.high"].into_iter().filter_map(|file| number_in(&cgroup.join(file))).min()
+}
+
+/// Only `memory.stat` shows the limit of an ancestor that is outside the container's mount.
+fn version_1_limit(cgroup: &Path) -> Option<u64> {
+    let statistics = read_to_string(cgroup.join("memory.stat")).unwrap_or_default();
+    let inherited = statistics.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    let inherited = inherited.and_then(|limit| limit.parse().ok());
+    inherited.into_iter().chain(number_in(&cgroup.join("memory.limit_in_bytes"))).min()
+}
+
+/// Returns `None` for `max`, with which cgroup v2 says that there is no limit.
+fn number_in(file: &Path) -> Option<u64> {
+    read_to_string(file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -54,6 +70,21 @@ mod tests {
         assert_eq!(limit("0::/\n", &[("memory.max", "max")]), None);
         let files = [("a/memory.max", "1024"), ("a/b/memory.max", "4096"), ("a/b/c/memory.max", "max")];
         assert_eq!(limit("0::/a/b/c\n", &files), Some(1024));
+    }
+
+    #[test]
+    fn memory_high_is_a_limit() {
+        assert_eq!(limit("0::/a\n", &[("a/memory.max", "max"), ("a/memory.high", "2048")]), Some(2048));
+        assert_eq!(limit("0::/a\n", &[("a/memory.max", "4096"), ("memory.high", "2048")]), Some(2048));
+        assert_eq!(limit("0::/a\n", &[("a/memory.max", "1024"), ("a/memory.high", "max")]), Some(1024));
+    }
+
+    #[test]
+    fn version_1_limit_of_a_hidden_parent_is_found() {
+        let statistics = "cache 4096\nhierarchical_memory_limit 2048\nhierarchical_memsw_limit 8192";
+        let files =
+            [("memory/memory.limit_in_bytes", "9223372036854771712"), ("memory/memory.stat", statistics)];
+        assert_eq!(limit("4:memory:/ecs/task/container\n", &files), Some(2048));
     }
 
     #[test]
