@@ -74,7 +74,7 @@ def test_installation_needs_tls_and_tokens(release):
     assert (status("https", "/v1/cluster"), status("https", "/metrics")) == ("401", "200")
     assert status("http", "/metrics") != "200"
     nodes = json.loads(release.cli("status", "-o", "json"))["nodes"]
-    assert {node["memory_max_bytes"] for node in nodes} == {1 << 30}, "memory-max is not half of the limit"
+    assert {node["memory_max_bytes"] for node in nodes} == {1290 << 20}, "memory-max is not 63 % of the limit"
 
 
 def test_deleted_pod_causes_no_error(release):

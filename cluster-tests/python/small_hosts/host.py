@@ -1,9 +1,12 @@
 """Helpers for tests of small hosts: a memory cgroup or a small file system for a node, and clients that fill them."""
 
+import contextlib
 import os
 import random
+from collections.abc import Iterator
 from pathlib import Path
 
+from support.cluster import Node
 from support.prerequisites import require_root
 from support.processes import run, wait_until
 from support.resp import Connection, is_error
@@ -44,6 +47,31 @@ class Container:
         wait_until("the cgroup is removed", lambda: self.directory.rmdir() is None)
 
 
+@contextlib.contextmanager
+def throttled(node: Node, percent: int) -> Iterator[None]:
+    """Limits a running node to a part of one core. It must be in a `Container` on a system with cgroup v2."""
+    if not Path("/sys/fs/cgroup/cpu").is_dir():
+        limit = Path(f"/sys/fs/cgroup/quorate-{os.getpid()}-{node.name}/cpu.max")
+        limit.write_text(f"{percent * 100} 10000")
+        try:
+            yield
+        finally:
+            limit.write_text("max")
+        return
+
+    directory = Path(f"/sys/fs/cgroup/cpu/quorate-{os.getpid()}-{node.name}")
+    directory.mkdir()
+    node.testbed.callback(wait_until, "the cgroup is removed", lambda: directory.rmdir() is None)
+    node.testbed.callback(node.kill)
+    (directory / "cpu.cfs_period_us").write_text("10000")
+    (directory / "cpu.cfs_quota_us").write_text(str(percent * 100))
+    (directory / "cgroup.procs").write_text(str(node.popen.pid))
+    try:
+        yield
+    finally:
+        (directory / "cpu.cfs_quota_us").write_text("-1")
+
+
 def mount_volume(node, size_mib):
     """Gives a node a file system of this size."""
     require_root("to mount file systems")
@@ -59,14 +87,14 @@ def value_of(number, size):
     return NOISE[start : start + size]
 
 
-def write(port, numbers, size, keys=None):
+def write(port, numbers, size, keys=None, options=()):
     """Sets `key:N` for each number, modulo `keys`. Stops after the first pipeline with errors, and returns those."""
     depth = max(1, min(PIPELINE_BYTES // size, PIPELINE_COMMANDS_MAX))
     with Connection(port) as connection:
         for first in range(0, len(numbers), depth):
             batch = numbers[first : first + depth]
             replies = connection.pipeline_exact(
-                [("SET", f"key:{n % keys if keys else n}", value_of(n, size)) for n in batch]
+                [("SET", f"key:{n % keys if keys else n}", value_of(n, size), *options) for n in batch]
             )
             if errors := [reply for reply in replies if is_error(reply)]:
                 return errors

@@ -50,7 +50,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# By default, memory-max is half of the memory limit, and threads is half of the CPU limit or else of the machine's cores.
+# By default, memory-max is 63 % of the memory limit, and threads is half of the CPU limit or else of the machine's cores.
 # There is no CPU limit, because a throttled leader misses heartbeats.
 resources:
   requests: {cpu: 1, memory: 2Gi}

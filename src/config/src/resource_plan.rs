@@ -45,6 +45,12 @@ const DISK_BYTES_PER_DATA_BYTE: u64 = 3;
 /// The file that the snapshot store deletes if it cannot open otherwise.
 const RESERVE_FILE_BYTES: u64 = 4 * MIB;
 
+/// The default `memory-max`, as a percentage of a container's limit. The keys then get 60 % of the limit.
+const CONTAINER_PERCENT: u64 = 63;
+/// In a small container, the default `memory-max` stays this far below the highest one, but not below half
+/// of the limit. The requests get that memory, so it decides the size of the largest value.
+const CONTAINER_SPARE_BYTES: u64 = 14 * MIB;
+
 /// A data directory on a tmpfs gets up to this many sixteenths of the memory. In a container of 128 MiB,
 /// the files and the process then fit the same amount of data.
 const TMPFS_SIXTEENTHS: u64 = 9;
@@ -166,6 +172,13 @@ impl MemoryPlan {
         }
     }
 
+    /// Returns the default `memory-max` in a container with this limit.
+    pub fn container_default(limit_bytes: u64) -> u64 {
+        let wanted = whole_mib((limit_bytes / 100).saturating_mul(CONTAINER_PERCENT));
+        let highest = Self::new(Some(limit_bytes), 0).data_bytes_max;
+        wanted.min(highest.saturating_sub(CONTAINER_SPARE_BYTES)).max(limit_bytes / 2)
+    }
+
     /// Returns `memory_max`, lowered if necessary so that the data and `gap_bytes` of gaps both fit. The
     /// gaps may use only half of the allowance for fragmentation, because they grow further before they are
     /// measured again.
@@ -192,7 +205,8 @@ impl Default for MemoryPlan {
 
 /// Returns the most bytes that the newest entries of all groups' logs take on a node with this `memory-max`.
 pub fn log_cache_bytes(memory_max: u64) -> u64 {
-    (memory_max / 16).min(64 * MIB)
+    // A few entries must fit, or followers would be served from the disk.
+    (memory_max / 64).clamp((memory_max / 16).min(2 * MIB), 64 * MIB)
 }
 
 fn whole_mib(bytes: u64) -> u64 {

@@ -146,6 +146,22 @@ mod tests {
     }
 
     #[test]
+    fn keys_get_most_of_a_container_by_default() {
+        use quorate_config::resource_plan::MemoryPlan;
+
+        for (limit_mib, percent, value_mib) in [(128, 46, 2), (256, 59, 4), (1024, 60, 24), (16_384, 60, 64)]
+        {
+            let limit = limit_mib << 20;
+            let memory_max = MemoryPlan::container_default(limit);
+            let value_bytes_max = MemoryPlan::new(Some(limit), memory_max).value_bytes_max;
+            assert_eq!(
+                (keys_bytes_max(memory_max) * 100 / limit, value_bytes_max >> 20),
+                (percent, value_mib)
+            );
+        }
+    }
+
+    #[test]
     fn groups_cover_the_excess_of_others_and_never_exceed_their_shares() {
         // Two groups have a share of 1,000 bytes each. If one clearly exceeds its share, the other gets
         // what it uses, plus half of the node's free memory or minus half of what is missing.

@@ -130,14 +130,15 @@ fn gaps_lower_the_limit_only_if_they_do_not_fit_beside_the_data() {
 fn limits_page_shows_the_plan() {
     let page = include_str!("../../../../docs/reference/limits.md");
     for limit in [128 * MIB, 256 * MIB, 512 * MIB, 1 << 30, 4 << 30] {
-        let default = MemoryPlan::new(Some(limit), limit / 2);
+        let memory_max = MemoryPlan::container_default(limit);
+        let default = MemoryPlan::new(Some(limit), memory_max);
         let highest = MemoryPlan::new(Some(limit), u64::MAX);
         let pair =
             |part: fn(&MemoryPlan) -> u64| format!("{} / {}", part(&default) / MIB, part(&highest) / MIB);
         let row = format!(
             "| {} | {} / {} | {} | {} | {} |",
             limit / MIB,
-            limit / 2 / MIB,
+            memory_max / MIB,
             highest.data_bytes_max / MIB,
             pair(|plan| plan.client_bytes),
             pair(|plan| plan.value_bytes_max),

@@ -305,7 +305,7 @@ pub const SETTINGS: &[Setting] = &[
         value: "SIZE",
         default: Some("4GiB"),
         help: "Memory limit for this node's data and log; the eviction policy applies near the limit. The default \
-             is half of a container's (cgroup's) memory limit, and at most half of the machine's memory",
+             is up to 63 % of a container's (cgroup's) memory limit, and at most half of the machine's memory",
         apply: |s, t| assign(&mut s.node.memory_max, size(t)),
     },
     Setting {

@@ -2,16 +2,16 @@
 //! them.
 
 use quorate_config::load::RawSetting;
-use quorate_config::resource_plan::HostLimits;
+use quorate_config::resource_plan::{HostLimits, MemoryPlan};
 use quorate_config::{Config, ConfigError};
 
 use crate::cgroup;
 use crate::limits::DEFAULT_MEMORY_DIVISOR;
 
-/// Returns the default of `--memory-max` on this host: half of the container's memory limit, or `usual`
+/// Returns the default of `--memory-max` on this host: most of the container's memory limit, or `usual`
 /// outside a container, but at most half of the machine's memory.
 pub(crate) fn default_memory_max(usual: u64) -> u64 {
-    let wanted = cgroup::memory_limit().map_or(usual, |limit| limit / DEFAULT_MEMORY_DIVISOR);
+    let wanted = cgroup::memory_limit().map_or(usual, MemoryPlan::container_default);
     wanted.min(quorate_node::system_memory_bytes().map_or(u64::MAX, |bytes| bytes / DEFAULT_MEMORY_DIVISOR))
 }
 

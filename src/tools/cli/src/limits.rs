@@ -54,8 +54,8 @@ pub const KAFKA_QUIET_RETRIES: Duration = Duration::from_secs(2);
 pub const KAFKA_RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
 /// The longest pause after a failed request to Kafka.
 pub const KAFKA_RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The default of `--memory-max` is the container's memory limit divided by this number, and at most the
-/// machine's memory divided by it. The rest is for snapshots, client buffers and the allocator.
+/// The default of `--memory-max` is at most the machine's memory divided by this number. The rest is for
+/// snapshots, client buffers and other programs.
 pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// The deepest nesting of `include` in the configuration of a Redis.
 pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
