@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::Method;
-use quorate_harness::cluster::{Cluster, READY_TIMEOUT};
-use quorate_harness::process::{Launch, Process};
+use quorate_harness::admin;
+use quorate_harness::cluster::Cluster;
+use quorate_harness::process::Process;
 use quorate_harness::workload::Protocol;
-use quorate_harness::{admin, ports, wait};
-use quorate_test_resp::Connection;
 use serde_json::Value;
+
+use crate::valkey;
 
 /// A cluster of Quorate, or a Valkey. Clients use the first node.
 #[derive(Debug)]
@@ -40,22 +41,9 @@ impl Server {
 
     /// Starts a Valkey that syncs each write. It runs until the process is dropped.
     pub(super) async fn start_valkey(program: &Path, dir: &Path) -> anyhow::Result<(Self, Process)> {
-        let resp = ports::free()?;
         // Rewrites of the append-only file are off, because the CPU time of a child would not be counted.
-        let config = format!(
-            "bind {}\nport {}\ndir {dir:?}\nsave \"\"\nappendonly yes\nappendfsync always\n\
-             auto-aof-rewrite-percentage 0\n",
-            resp.ip(),
-            resp.port()
-        );
-        let file = dir.join("valkey.conf");
-        fs::write(&file, config)?;
-
-        let arguments = vec![file.display().to_string()];
-        let launch = Launch { program: program.to_owned(), arguments, ..Launch::default() };
-        let process =
-            Process::start(&launch, &dir.join("valkey.log")).context("name Valkey with --valkey")?;
-        wait::until("Valkey listens", READY_TIMEOUT, async || Connection::connect(resp).await.ok()).await?;
+        let settings = "save \"\"\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n";
+        let (resp, process) = valkey::start(program, dir, settings).await?;
 
         let pids = vec![process.id()];
         Ok((Self { name: "valkey".to_owned(), resp, http: Vec::new(), pids, dir: dir.to_owned() }, process))

@@ -4,7 +4,7 @@
 //! The sources of the estimates:
 //!
 //! - Bytes per key: the memory accounting of the map that stores a node's entries, and the resident memory
-//!   of nodes with 3 million keys. The map packs small entries into blocks of memory, called pages.
+//!   that `quorate-bench memory` measures. The map packs small entries into blocks of memory, called pages.
 //! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
 //! - CPU time: 64 clients on three nodes with `--groups 3`. The default of one group may need less
 //!   (`docs/reference/performance.md#requests-per-second`).
@@ -24,8 +24,12 @@ const EXPIRY_TIME_BYTES: u64 = 16;
 /// The extra overhead of a value that is too large for a page, in bytes.
 const LARGE_EXTRA_BYTES: u64 = 64;
 /// A value of more bytes than this is too large for a page.
-const LARGE_BYTES: u64 = 512;
-/// Memory of a node without keys, bytes.
+const LARGE_BYTES: u64 = 1024;
+/// The resident memory of an idle node besides its keys, in bytes: the program and the change history.
+const IDLE_NODE_BYTES: u64 = 31 << 20;
+/// By how many percent the keys of an idle node exceed the sum of their entries.
+const IDLE_EXTRA_PERCENT: u64 = 3;
+/// Memory of a busy node without keys, bytes.
 const NODE_BYTES: u64 = 45 << 20;
 /// The maximum size of a node's in-memory log cache, in bytes. Below that, the cache is the entries' size
 /// divided by `LOG_MEMORY_DIVISOR`.
@@ -78,9 +82,9 @@ pub(crate) struct PlanArgs {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct ClusterPlan {
     keys: u64,
-    /// The expected resident memory.
+    /// The expected resident memory, once the node has returned what it used for a load.
     memory_bytes: u64,
-    /// The recommended `--memory-max`: `memory_bytes` plus headroom.
+    /// The recommended `--memory-max`: the memory of a busy node, plus headroom.
     memory_max_bytes: u64,
     /// The memory limit that the container or machine needs for that `--memory-max`, and for a value of the
     /// mean size.
@@ -93,7 +97,7 @@ struct ClusterPlan {
     groups: u64,
 }
 
-/// Estimates a node's resident memory from the total size of its entries, as the map accounts for them.
+/// Estimates a busy node's resident memory from the total size of its entries, as the map accounts for them.
 pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
     let log = (entries_bytes / LOG_MEMORY_DIVISOR).min(LOG_MEMORY_BYTES);
     NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
@@ -126,10 +130,13 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
     let keys = (args.keys * replicas).div_ceil(nodes);
     let entry_bytes = payload + ENTRY_EXTRA_BYTES + expiry_time + large;
-    let memory_bytes = node_memory(keys * entry_bytes);
+    let entries_bytes = keys * entry_bytes;
+    let memory_bytes = IDLE_NODE_BYTES + entries_bytes + entries_bytes * IDLE_EXTRA_PERCENT / 100;
+
     let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
     let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;
-    let memory_max_bytes = memory_bytes + memory_bytes / HEADROOM_DIVISOR;
+    let busy_bytes = node_memory(entries_bytes);
+    let memory_max_bytes = busy_bytes + busy_bytes / HEADROOM_DIVISOR;
 
     // A node with little memory for its buffers lowers `value-max`, so large values need a larger container.
     // A value above the ceiling can only be a collection, which is written in parts.
