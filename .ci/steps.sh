@@ -7,6 +7,8 @@ PATH+=:/usr/sbin:/sbin
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 readonly TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
+# shellcheck disable=SC2034 # Likewise.
+readonly FEATURES=quorate/kafka,quorate/otlp,quorate/s3,cluster-tests/mutants
 failed_steps=()
 steps_run=0
 
@@ -50,11 +52,12 @@ report_steps() {
     printf '\n== all %d steps passed in %d s\n' "$steps_run" "$SECONDS"
 }
 
-# Prints the names of the tests outside the default tier that .ci/run runs: those of the guarantees, and the slow ones. The
-# server's other slow tests do not fit into its time, so every .ci/full runs them.
+# Prints the names of the tests outside the default tier that .ci/run runs: those of the guarantees, and the slow ones of the
+# product's crates. Those of the server, the simulator and the test tools do not fit into its time, so .ci/full runs them.
 merge_gate_tests() {
     local name names
-    git grep -h -A3 '#\[ignore = "slow' -- '*.rs' ':!src/quorate/tests' | grep -oP '\bfn \K\w+'
+    git grep -h -A3 '#\[ignore = "slow' -- 'src/*.rs' 'raft-store/*.rs' 'cluster-tests/tests/cluster/*.rs' ':!src/quorate/tests' |
+        grep -oP '\bfn \K\w+'
     names=$(grep '^|' docs/concepts/guarantees.md | grep -oP '\x60\K[a-z]+(_[a-z0-9]+){3,}(?=\x60)')
     for name in $names; do
         git grep --quiet "fn $name(" -- '*.rs' || { echo "guarantees.md names $name, which is not a test" >&2; return 1; }

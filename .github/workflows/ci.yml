@@ -20,7 +20,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: lints, cache: lints, steps: format|scripts|collect|glossary|go|clippy|rustdoc}
+          - {name: lints, cache: lints, steps: format|scripts|collect|glossary|go|clippy}
           - name: tests
             cache: tests
             steps: build|test|shared-build|book-examples|system-calls|proxies-and-clients|client-packages|http-clients
