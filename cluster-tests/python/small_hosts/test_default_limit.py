@@ -29,7 +29,8 @@ class Cache:
         self.cluster.start()
 
     def leader(self):
-        return wait_until("a leader", lambda: [n for n in self.nodes if n.replica(1)["leader"] == n.id])[0]
+        running = [node for node in self.nodes if node.is_running()]
+        return wait_until("a leader", lambda: [node for node in running if node.replica(1)["leader"] == node.id])[0]
 
     def followers(self):
         leader = self.leader()
@@ -70,8 +71,9 @@ class Cache:
 def test_full_cache_survives_with_default_settings(testbed, limit_mib, size):
     cache = Cache(testbed, limit_mib, size)
     cache.write(0.8)
+    # The keys' 60 % includes their read counts, which take up to 4 % and are not in this number.
     key_bytes = cache.leader().replica(1)["bytes"]
-    assert key_bytes > 0.58 * limit_mib * MIB and call(cache.leader().resp, "DBSIZE") < cache.written
+    assert key_bytes > 0.55 * limit_mib * MIB and call(cache.leader().resp, "DBSIZE") < cache.written
     cache.end_phase("fill")
 
     for node in cache.nodes:

@@ -1,10 +1,33 @@
-//! Reads the committed entries for which openraft has only placeholders, one batch at a time. However far a
-//! replica's state machine lags behind its log, it thus has one batch in memory.
+//! Makes the placeholders that openraft gets for committed entries, and reads those entries one batch at a
+//! time. However far a replica's state machine lags behind its log, it thus has one batch in memory.
 
 use std::{io, vec};
 
+use parking_lot::Mutex;
+
 use super::{GroupLog, READ_BYTES_MAX};
-use crate::types::{LogId, RaftEntry};
+use crate::types::{LogId, Payload, RaftEntry};
+
+/// Makes placeholders, which are blank. Only a membership that was appended since the log was opened stands for
+/// itself, because openraft returns it to the caller that has proposed it.
+#[derive(Debug, Default)]
+pub(super) struct Placeholders {
+    memberships: Mutex<Vec<RaftEntry>>,
+}
+
+impl Placeholders {
+    pub(super) fn record_membership(&self, entry: &RaftEntry) {
+        self.memberships.lock().push(entry.clone());
+    }
+
+    /// Returns the placeholder of a committed entry. openraft requests them in order, and each only once.
+    pub(super) fn take(&self, log_id: LogId) -> RaftEntry {
+        let mut memberships = self.memberships.lock();
+        let passed = memberships.extract_if(.., |entry| entry.log_id.index <= log_id.index);
+        let membership = passed.filter(|entry| entry.log_id == log_id).last();
+        membership.unwrap_or(RaftEntry { log_id, payload: Payload::Blank })
+    }
+}
 
 /// The entries of one call of `apply`.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@
 //! are split into batches of [`READ_BYTES_MAX`].
 //!
 //! openraft keeps all committed entries in memory until they are applied, whatever their size. It therefore
-//! gets only blank *placeholders* for them, which the state machine replaces through an [`EntryReader`].
+//! gets only *placeholders* for them, which the state machine replaces through an [`EntryReader`].
 
 mod chunked_read;
 mod entry_reader;
@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use self::chunked_read::batch_stream;
 pub(crate) use self::entry_reader::EntryReader;
+use self::entry_reader::Placeholders;
 pub use self::published::PublishedState;
 use crate::messages::{membership, put_membership, put_vote, vote};
 use crate::repair::CommandAddress;
@@ -51,6 +52,7 @@ pub struct GroupLog {
     /// The index of the last entry appended since this log was opened.
     submitted: watch::Sender<u64>,
     published: Arc<PublishedState>,
+    placeholders: Arc<Placeholders>,
     /// The commands that an operator has marked as skipped.
     skipped: Arc<[CommandAddress]>,
 }
@@ -63,6 +65,7 @@ impl GroupLog {
             group,
             submitted: watch::Sender::default(),
             published: Arc::default(),
+            placeholders: Arc::default(),
             skipped: Arc::default(),
         }
     }
@@ -201,6 +204,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             deferred &= matches!(&entry.payload, Payload::Normal(packed) if packed.defers_sync());
             if matches!(entry.payload, Payload::Membership(_)) {
                 self.published.publish_membership(entry.log_id);
+                self.placeholders.record_membership(entry);
             }
         });
         let entries: Vec<LogEntry> = entries.map(to_stored).collect();
@@ -264,8 +268,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
             Ok(ids) => (ids, None),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let placeholder = |id| Ok(RaftEntry { log_id: log_id(id), payload: Payload::Blank });
-        stream::iter(ids.into_iter().map(placeholder).chain(error.map(Err)))
+        let placeholders = ids.into_iter().map(|id| Ok(self.placeholders.take(log_id(id))));
+        stream::iter(placeholders.chain(error.map(Err)))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

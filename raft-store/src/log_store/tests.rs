@@ -20,7 +20,7 @@ use quorate_wal::testing::FaultyDisk;
 use tempfile::TempDir;
 
 use super::*;
-use crate::types::{SnapshotMeta, StoredMembership};
+use crate::types::{Membership, SnapshotMeta, StoredMembership};
 
 /// A minimal state machine for the suite, which only remembers what was applied last.
 #[derive(Debug, Default, Clone)]
@@ -186,6 +186,23 @@ async fn long_log_is_complete_after_a_restart() {
     assert_eq!(batches.concat(), entries[3..]);
     let placeholders: Vec<_> = log.entries_stream(3..99).await.try_collect().await.unwrap();
     assert!(placeholders.into_iter().eq((3..99).map(blank)));
+}
+
+/// openraft panics if the response to a change of membership has none.
+#[tokio::test]
+async fn membership_is_its_own_placeholder_unless_it_was_replaced() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let mut log = GroupLog::new(&open(&dir), 1);
+    let members = Membership::new_with_defaults(vec![[1, 2].into()], []);
+    let change = |index| RaftEntry { payload: Payload::Membership(members.clone()), ..blank(index) };
+    log.blocking_append([blank(0), change(1), change(2)]).await.unwrap();
+
+    let replacement = RaftEntry { log_id: id(9, 2), payload: Payload::Blank };
+    log.truncate_after(Some(change(1).log_id)).await.unwrap();
+    log.blocking_append([replacement.clone()]).await.unwrap();
+
+    let placeholders: Vec<_> = log.clone().entries_stream(0..3).await.try_collect().await.unwrap();
+    assert_eq!(placeholders, [blank(0), change(1), replacement]);
 }
 
 #[tokio::test]
