@@ -2,7 +2,7 @@
 
 import pytest
 
-from small_hosts.host import MIB, Container, await_identical, data_groups, throttled, value_of, write
+from small_hosts.host import MIB, Container, data_groups, throttled, value_of, write
 from support.cluster import Cluster
 from support.processes import wait_until
 from support.resp import Connection, call
@@ -59,15 +59,23 @@ class Cache:
         for group in data_groups(node):
             wait_until("the new node votes", lambda group=group: node.id in node.replica(group)["voters"], 300)
 
+    def compare_replicas(self):
+        """Returns false while a replica lags too far. Ticks advance the log, so only the cluster can compare large maps."""
+        leader = self.leader()
+        operation = leader.api("POST", "/v1/cluster/verify?wait=50s")
+        result = leader.api("GET", "/v1/cluster")["consistency"]
+        assert not result["mismatches"], result
+        return operation["state"] == "done" and 1 not in result["incomplete"]
+
     def end_phase(self, name):
         assert [container.kills() for container in self.containers] == [0] * len(self.containers), name
-        await_identical(self.nodes)
+        wait_until("all replicas have been compared", self.compare_replicas, 300, interval=1)
         self.peaks[name] = max(n.peak_rss() - n.statistic("status", "RssFile") * 1024 for n in self.nodes) // MIB
         for node in self.nodes:
             node.reset_peak_rss()
 
 
-@pytest.mark.parametrize("limit_mib, size", [(256, 100), (256, 1000), (256, 100_000), (1024, 1000)])
+@pytest.mark.parametrize("limit_mib, size", [(256, 100), (256, 1000), (256, 100_000), (1024, 4000)])
 def test_full_cache_survives_with_default_settings(testbed, limit_mib, size):
     cache = Cache(testbed, limit_mib, size)
     cache.write(0.8)
@@ -122,4 +130,5 @@ def test_value_above_the_lowered_limit_opens_replicates_and_migrates(testbed):
     node.cli("slots", "move", 0, 16_383, "--to", 2)
     wait_until("the slots have moved", lambda: data_groups(node) == [2])
     cache.end_phase("migrate")
-    assert call(node.resp, "GET", "large") == value
+    with Connection(node.resp) as connection:
+        assert connection.call("GET", "large") == value

@@ -28,7 +28,8 @@ fn move_all(map: &mut TtlMap, blocks: &[ListedBlock]) -> usize {
 
 fn set(name: &str, value: Vec<u8>, content: Content) -> Command {
     let key = Key::new(1, name.as_bytes()).unwrap();
-    let expiry = Expiry::AfterMs(1000);
+    // Tests have a weak hash, so equal times would give runs of the expiry index the same first item.
+    let expiry = Expiry::AfterMs(name.bytes().fold(0, |ms, byte| 10 * ms + u64::from(byte)));
     Command::Set(Set { key, value: value.into(), content, expiry, condition: Condition::None })
 }
 
