@@ -20,7 +20,7 @@ impl Values {
     /// Reads the lines of a file, except for the blank ones.
     pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
         let text = text_file::read_to_string(file)
-            .with_context(|| format!("cannot read --values {} as UTF-8 or UTF-16", file.display()))?;
+            .with_context(|| format!("cannot read the text file of --values {}", file.display()))?;
         let lines = text.split(['\n', '\r']).filter(|line| !line.trim().is_empty());
         let values: Vec<Bytes> = lines.map(|line| line.to_owned().into()).collect();
         ensure!(!values.is_empty(), "--values {} has no values; write one on each line", file.display());
@@ -65,6 +65,6 @@ mod tests {
     #[test]
     fn file_without_text_is_refused() {
         assert!(read(b"\n\n").unwrap_err().to_string().contains("has no values"));
-        assert!(read(b"caf\xe9").unwrap_err().to_string().contains("as UTF-8"));
+        assert!(format!("{:#}", read(b"caf\xe9").unwrap_err()).contains("valid UTF-8"));
     }
 }

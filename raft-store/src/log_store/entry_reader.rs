@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use super::{GroupLog, READ_BYTES_MAX};
 use crate::types::{LogId, Payload, RaftEntry};
 
-/// Makes placeholders, which are blank. Only a membership that was appended since the log was opened stands for
-/// itself, because openraft returns it to the caller that has proposed it.
+/// Makes placeholders, which are blank. Only a membership that was appended since the log was opened stands
+/// for itself, because openraft returns it to the caller that has proposed it.
 #[derive(Debug, Default)]
 pub(super) struct Placeholders {
     memberships: Mutex<Vec<RaftEntry>>,

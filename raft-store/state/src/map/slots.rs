@@ -175,8 +175,9 @@ impl Slots {
     /// Visits a place for defragmentation. Returns `None` if it is gone or shared.
     pub(super) fn visit(&mut self, path: Path, visit: &mut Visit<'_>) -> Option<()> {
         let (Path::SlotPage(slot) | Path::Node { slot, .. } | Path::List { slot, .. }) = path else {
-            let used = self.pages.iter().enumerate().filter(|(_, page)| page.is_some());
-            used.for_each(|(number, _)| (visit.below)(Path::SlotPage((number * PAGE_SLOTS) as Slot)));
+            for (number, _) in self.pages.iter().enumerate().filter(|(_, page)| page.is_some()) {
+                (visit.below)(Path::SlotPage((number * PAGE_SLOTS) as Slot));
+            }
             return Some(());
         };
         let (number, index) = address(slot);

@@ -18,7 +18,9 @@ async fn long_uncommitted_tail_is_applied_in_a_new_term_and_after_a_restart() {
     let leader = rig.leader().await;
     let follower = rig.others(&[leader])[0];
     rig.write(&VOTERS, set("before", 1)).await;
-    VOTERS.into_iter().for_each(|node| rig.isolate(node));
+    for node in VOTERS {
+        rig.isolate(node);
+    }
 
     for number in 0..ENTRIES {
         let mut entry = BatchBuilder::new();
