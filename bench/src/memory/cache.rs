@@ -67,7 +67,7 @@ impl Cache {
 
     /// Overwrites random keys from the start of a snapshot until its end, and at least a third of them.
     pub(super) async fn snapshot_under_writes(&mut self, keys: u64, values: &Values) -> anyhow::Result<()> {
-        // An error means that the server has just started a snapshot by itself.
+        // An error means that the server has just started a snapshot automatically.
         self.connection.request(&["BGSAVE"]).await?;
 
         let mut written = 0;
